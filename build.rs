@@ -27,7 +27,7 @@ fn main() {
     if env::var("PROFILE").is_ok_and(|profile| profile == "release") {
         shrink_binary();
     }
-    let commit = if env::var_os("DEP_BERTH_HOOKS_ENABLED").is_some() {
+    let commit = if env::var_os("DEP_BERTH_TEST_HOOKS_ENABLED").is_some() {
         // Otherwise each commit would rebuild all test programs.
         None
     } else if Path::new(".git").exists() {

@@ -4,12 +4,12 @@ use std::net::{Ipv4Addr, SocketAddr};
 
 use anyhow::{Context, bail};
 use berth_cli::terminal::print_diagnostic;
-use berth_discovery::ambassador::{Ambassador, PortRule, Route, TargetService, Tunnel};
-use berth_discovery::announce::services_directory;
-use berth_discovery::services::{SharedServiceCache, load_instances_once};
-use berth_dns::UdpResponder;
+use berth_dns_protocol::UdpResponder;
 use berth_relay::{Port, RelaySlots};
 use berth_sdk::EtcdClient;
+use berth_services::ambassador::{Ambassador, PortRule, Route, TargetService, Tunnel};
+use berth_services::announce::services_directory;
+use berth_services::services::{SharedServiceCache, load_instances_once};
 use berth_wire::message::shell_word;
 use tokio::net::{TcpListener, UdpSocket};
 

@@ -14,10 +14,10 @@ use tokio::task::JoinHandle;
 
 use crate::discovery_adapters::RegistrationResultReporter;
 use crate::settings::RegistrationSettings;
-use berth_discovery::announce::{Announcer, KeysAtShutdown, RegisteredKeys, engine_url};
-use berth_discovery::follow::IDLE_CONNECTION_TIMEOUT;
-use berth_discovery::reachability::own_network_namespace_id;
-use berth_discovery::services::SharedServiceCache;
+use berth_services::announce::{Announcer, KeysAtShutdown, RegisteredKeys, engine_url};
+use berth_services::follow::IDLE_CONNECTION_TIMEOUT;
+use berth_services::reachability::own_network_namespace_id;
+use berth_services::services::SharedServiceCache;
 use berth_wire::registration::Registrations;
 
 /// File in the engine's data directory that lists the store keys registered for its containers.
@@ -97,7 +97,7 @@ impl AnnouncerManager {
             ));
         let (stop, stopped) = oneshot::channel();
         let registrations = self.registrations.clone();
-        *running = Some((stop, berth_tasks::spawn(announcer.run(registrations, stopped))));
+        *running = Some((stop, berth_futures::spawn(announcer.run(registrations, stopped))));
         Ok(())
     }
 

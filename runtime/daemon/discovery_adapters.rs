@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use berth_discovery::announce::SyncObserver;
-use berth_discovery::services::LocalContainers;
 use berth_engine::{Engine, RegistrationAcker};
 use berth_keys_socket::KeysServer;
+use berth_services::announce::SyncObserver;
+use berth_services::services::LocalContainers;
 use berth_wire::registration::Registrations;
 use tokio::sync::watch;
 
@@ -31,7 +31,7 @@ pub(crate) fn local_containers(engine: &Engine, is_store_external: bool) -> Loca
     let residents = engine.container_addresses();
     let (changed, changes) = watch::channel(());
     let mut updates = residents.clone();
-    berth_tasks::spawn(async move {
+    berth_futures::spawn(async move {
         while updates.changed().await {
             changed.send_replace(());
         }

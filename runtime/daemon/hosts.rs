@@ -34,7 +34,7 @@ use crate::process_store::InProcessStore;
 use crate::project_sockets::ProjectSockets;
 use crate::settings::{HostSettings, StoreSettings};
 use crate::version::{COMMIT, COMMIT_ATTRIBUTE, VERSION};
-use berth_discovery::announce::{hostname, services_directory};
+use berth_services::announce::{hostname, services_directory};
 
 /// Names the store in errors if it has no address without TLS.
 const DEFAULT_CLIENT_ADDRESS: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 2379);
@@ -88,7 +88,7 @@ impl HostStore {
             cluster.resume(own, is_duplicate).await?;
         }
         if let Some(listener) = metrics {
-            berth_tasks::spawn(Arc::clone(&cluster).serve_metrics(listener));
+            berth_futures::spawn(Arc::clone(&cluster).serve_metrics(listener));
         }
         Ok(Self {
             process_store,
@@ -340,7 +340,7 @@ impl ClusterBackend for ClusterApi {
         let api = self.1.clone();
         let path: Vec<String> = path.iter().map(|segment| (*segment).to_owned()).collect();
         // Run in a separate task so that a client disconnect cannot cancel a join or leave halfway.
-        let task = berth_tasks::spawn(async move { api.handle(&path, request).await });
+        let task = berth_futures::spawn(async move { api.handle(&path, request).await });
         Box::pin(async move { task.await.ok()? })
     }
 

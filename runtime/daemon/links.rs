@@ -5,13 +5,13 @@ use std::pin::Pin;
 use std::sync::OnceLock;
 use std::time::Duration;
 
-use berth_discovery::ambassador::{PortRule, Route, RouteTimeouts, TargetService, proxy_port_until_dropped};
-use berth_discovery::announce::services_directory;
-use berth_discovery::catalog::{Reader, Who};
-use berth_discovery::services::{SharedServiceCache, sync_service_cache};
 use berth_engine::{Protocol, RelaySocket, RemoteServices, ServicePort, SlotPool, register_proxy_socket};
+use berth_futures::boxed;
 use berth_sdk::EtcdClient;
-use berth_tasks::boxed;
+use berth_services::ambassador::{PortRule, Route, RouteTimeouts, TargetService, proxy_port_until_dropped};
+use berth_services::announce::services_directory;
+use berth_services::catalog::{Reader, Who};
+use berth_services::services::{SharedServiceCache, sync_service_cache};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 

@@ -14,11 +14,11 @@ use berth_cluster::{
     ClusterError, ClusterFuture, ClusterRegistration, HostFilter, MemberSettings, MemberState, RelayHandle,
     StoreBackup, StoreControl, StoreRole,
 };
-use berth_discovery::announce::KeysAtShutdown;
 use berth_node::{
     AcceptedHostKeys, GatewayPort, HOST_NOT_ALLOWED_MESSAGE, HostInfoHandler, HostWhitelist, HostsSettings,
     InitialCluster, Node, NodeConfig, NodeError, OpenedBackup, TlsProtocol, TlsSettings,
 };
+use berth_services::announce::KeysAtShutdown;
 use berth_wire::access::ClientInfo;
 use tokio::net::UnixListener;
 use tokio::runtime::Handle;

@@ -7,9 +7,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use berth_cluster::Cluster;
-use berth_discovery::announce::SHORT_ID_LEN;
 use berth_docker_api::{ApiConfig, bind_socket};
 use berth_sdk::EngineClient;
+use berth_services::announce::SHORT_ID_LEN;
 use berth_wire::failure::chain;
 use tokio::net::UnixListener;
 use tokio::sync::Mutex;
@@ -63,7 +63,7 @@ impl ProjectSockets {
         });
         let serving = serve(Arc::clone(&self.cluster), listener.ok()?, id.to_owned(), project);
         let (removed, file) = (wait_for_removal(engine, id.to_owned()), path.clone());
-        let server = berth_tasks::spawn(async move {
+        let server = berth_futures::spawn(async move {
             tokio::select! {
                 () = serving => {}
                 () = removed => drop(std::fs::remove_file(file)),

@@ -5,12 +5,12 @@ use std::sync::Arc;
 use anyhow::Context;
 use berth_cli::exit::INTERRUPTED;
 use berth_cli::terminal::StopSignals;
-use berth_discovery::dns::DnsListeners;
 use berth_docker_api::{ApiConfig, Daemon};
 use berth_engine::{ClusterStartControl, EngineConfig, RemoteServices, ShutdownMode};
 use berth_keys_socket::KeysServer;
 use berth_node::{BootstrapError, Node, NodeConfig, NodeError, Proxy, ProxyConfig};
 use berth_sdk::EtcdClient;
+use berth_services::dns::DnsListeners;
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use tokio::io::AsyncReadExt;
 use tokio::task::JoinHandle;
@@ -27,7 +27,7 @@ use crate::self_signed::generate_self_signed;
 use crate::settings::{AmbassadorSettings, EngineSettings, HostSettings, StoreSettings};
 use crate::systemd;
 use crate::version::{COMMIT, VERSION};
-use berth_discovery::announce::KeysAtShutdown;
+use berth_services::announce::KeysAtShutdown;
 
 /// Runs a store, and an engine that registers its containers in that store.
 pub(crate) async fn run_store_and_engine(
@@ -286,7 +286,7 @@ async fn start_engine(
         tracing::info!(tcp = %addresses.join(","), "engine listens, for clients with certificates");
     }
     let projects = host.map(|host| Arc::clone(&host.project_sockets));
-    berth_tasks::spawn(super::mounted_sockets::remount(socket.clone(), projects));
+    berth_futures::spawn(super::mounted_sockets::remount(socket.clone(), projects));
     tracing::info!(
         socket = %socket.display(), data = %data_dir.display(), version = %VERSION, commit = %COMMIT,
         "engine ready"
@@ -300,7 +300,7 @@ async fn start_engine(
 
 /// Whether to stop the containers when the engine shuts down.
 async fn should_stop_containers(settings: &EngineSettings) -> anyhow::Result<bool> {
-    Ok(settings.stops_containers || berth_tasks::spawn_blocking(systemd::is_host_shutting_down).await?)
+    Ok(settings.stops_containers || berth_futures::spawn_blocking(systemd::is_host_shutting_down).await?)
 }
 
 impl RunningEngine {
@@ -345,7 +345,7 @@ impl ShutdownListener {
         berth_exec::stop_exiting_on_signals();
         Ok(Self {
             signals,
-            stdin: until_stdin_ends.then(|| berth_tasks::spawn(wait_for_stdin_eof())),
+            stdin: until_stdin_ends.then(|| berth_futures::spawn(wait_for_stdin_eof())),
             requested: false,
         })
     }

@@ -6,11 +6,11 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use berth_discovery::ambassador::RouteTimeouts;
-use berth_discovery::dns::Zone;
-use berth_discovery::layout::RegistryLayout;
 use berth_engine::EngineConfig;
 use berth_node::NodeConfig;
+use berth_services::ambassador::RouteTimeouts;
+use berth_services::dns::Zone;
+use berth_services::layout::RegistryLayout;
 
 /// A configuration that is built each time its server starts, because it resolves host names or reads the host's files.
 pub(crate) struct Deferred<T>(Box<dyn Fn() -> anyhow::Result<T> + Send + Sync>);

@@ -3,7 +3,7 @@
 pub(crate) use berth_cli::version::{COMMIT_ATTRIBUTE, VERSION};
 
 /// One word: the abbreviated commit, which may end in `-modified`, or `unknown`, or `test-build`.
-pub(crate) const COMMIT: &str = if berth_hooks::IS_TEST_BUILD {
+pub(crate) const COMMIT: &str = if berth_test_hooks::IS_TEST_BUILD {
     "test-build"
 } else {
     env!("BUILD_COMMIT")

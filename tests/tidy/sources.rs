@@ -242,7 +242,7 @@ fn shipped_code_shares_tasks_and_parsers() {
             }
         }
     }
-    assert_no_violations("use berth_tasks or berth_wire::json instead", &violations);
+    assert_no_violations("use berth_futures or berth_wire::json instead", &violations);
 }
 
 /// Counts the indexes by a string literal before a file's inline tests. An array literal follows no expression.

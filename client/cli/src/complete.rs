@@ -13,7 +13,7 @@ use crate::docker::containers::engine_client;
 use crate::exit::Failure;
 use crate::keys::kv::StoreSession;
 use crate::terminal::is_plain_word;
-use berth_discovery::announce::services_directory;
+use berth_services::announce::services_directory;
 
 /// Environment variable that the shell sets to request completions.
 const COMPLETE_ENV_VAR: &str = "COMPLETE";

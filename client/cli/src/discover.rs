@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 
-use berth_dns::SrvDiscovery;
+use berth_dns_protocol::SrvDiscovery;
 use tokio::runtime::Runtime;
 
 use crate::exit::{Failure, STORE_UNREACHABLE};

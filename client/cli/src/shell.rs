@@ -8,8 +8,8 @@ use std::os::unix::process::ExitStatusExt;
 use std::process::ExitStatus;
 use std::time::Duration;
 
+use berth_futures::spawn_blocking;
 use berth_spawn::SignalsUnblockedCommand;
-use berth_tasks::spawn_blocking;
 use nix::sys::signal::{Signal, killpg};
 use nix::unistd::Pid;
 use rustix::io::Errno;

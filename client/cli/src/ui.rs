@@ -135,7 +135,7 @@ fn start_connection(stream: TcpStream, relay: Arc<Relay>, slot: OwnedSemaphorePe
     let mut builder = http1::Builder::new();
     builder.timer(TokioTimer::new()).header_read_timeout(HEADER_TIMEOUT);
     // Its result is of no interest: a browser ends a watch by closing the connection.
-    berth_tasks::spawn(builder.serve_connection(TokioIo::new(stream), service));
+    berth_futures::spawn(builder.serve_connection(TokioIo::new(stream), service));
 }
 
 impl Relay {

@@ -86,7 +86,7 @@ impl FileDownload {
     #[must_use]
     pub fn into_reader(self) -> DownloadReader {
         let (sender, chunks) = mpsc::channel(MAX_BUFFERED_CHUNKS);
-        berth_tasks::spawn(async move {
+        berth_futures::spawn(async move {
             if let Err(error) = self.read(&sender).await {
                 // Ignore a failed send: the download's reader may already have been dropped.
                 drop(sender.send(Err(io::Error::other(error))).await);

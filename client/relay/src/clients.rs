@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
 
-use berth_dns::UdpPeer;
+use berth_dns_protocol::UdpPeer;
 use tokio::net::UdpSocket;
 use tokio::task::AbortHandle;
 

@@ -4,7 +4,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use berth_dns::UdpResponder;
+use berth_dns_protocol::UdpResponder;
 use tokio::net::{TcpListener, UdpSocket};
 
 use crate::slots::RelaySlots;

@@ -389,7 +389,7 @@ impl EngineClient {
         R: AsyncRead + Send + Unpin + 'static,
     {
         let (sender, body) = Channel::<Bytes, std::io::Error>::new(UPLOAD_QUEUE_CAPACITY);
-        let upload = berth_tasks::spawn(upload(archive, sender));
+        let upload = berth_futures::spawn(upload(archive, sender));
         let response = self
             .transport
             .open(call.stream("application/x-tar", body.boxed_unsync()))
@@ -414,7 +414,7 @@ impl EngineClient {
         R: AsyncRead + Send + Unpin + 'static,
     {
         let (sender, body) = Channel::<Bytes, std::io::Error>::new(UPLOAD_QUEUE_CAPACITY);
-        let upload = berth_tasks::spawn(upload(archive, sender));
+        let upload = berth_futures::spawn(upload(archive, sender));
         let reply = self
             .open_response_stream(call.stream("application/x-tar", body.boxed_unsync()))
             .await;

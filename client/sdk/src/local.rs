@@ -5,7 +5,7 @@ use std::io::{self, Write};
 use std::os::unix::net::UnixStream as Pipe;
 use std::path::{Path, PathBuf};
 
-use berth_tasks::spawn_blocking;
+use berth_futures::spawn_blocking;
 use tar::{Archive, Builder};
 use tokio::io::AsyncWriteExt;
 use tokio::net::UnixStream;

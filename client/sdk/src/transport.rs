@@ -6,7 +6,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use berth_tasks::boxed;
+use berth_futures::boxed;
 use bytes::Bytes;
 use http::header::{self, HeaderName, HeaderValue};
 use http::{HeaderMap, Method, Request, Response, StatusCode};
@@ -330,7 +330,7 @@ impl Transport {
         let (sender, connection) = result.map_err(|error| self.broken_connection_error(error))?;
         // Drive the HTTP connection in a background task, which exits once the request sender is dropped and
         // the last response is read or dropped.
-        berth_tasks::spawn(connection.with_upgrades());
+        berth_futures::spawn(connection.with_upgrades());
         Ok(sender)
     }
 

@@ -13,9 +13,9 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use berth_futures::boxed;
 use berth_relay::Port;
 use berth_sdk::EtcdClient;
-use berth_tasks::boxed;
 use tokio::net::TcpListener;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::watch;

@@ -324,7 +324,7 @@ impl Announcer {
             container_keys(container, &layouts, host_settings, true)
         };
         let following = own_state::follow(cache, running, self.stored.subscribe(), build_keys);
-        task.spawn(berth_tasks::boxed(following));
+        task.spawn(berth_futures::boxed(following));
         task
     }
 

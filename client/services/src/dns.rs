@@ -17,9 +17,9 @@ use std::sync::{Arc, OnceLock};
 
 use anyhow::Context;
 use berth_access::CallingContainer;
-use berth_dns::{ServiceAnswer, ServiceNameResolver};
+use berth_dns_protocol::{ServiceAnswer, ServiceNameResolver};
+use berth_futures::boxed;
 use berth_sdk::EtcdClient;
-use berth_tasks::boxed;
 use tokio::net::TcpListener;
 use tokio::runtime::Handle;
 use tokio::task::JoinSet;

@@ -5,7 +5,7 @@ use std::net::Ipv4Addr;
 use std::os::unix::fs::MetadataExt;
 use std::sync::OnceLock;
 
-use berth_netlink::route_lookup::{RouteKind, routes_to};
+use berth_linux::route_lookup::{RouteKind, routes_to};
 
 /// The boot ID: changes on every boot and is shared by all processes on the same kernel.
 pub(crate) const BOOT_ID_PATH: &str = "/proc/sys/kernel/random/boot_id";

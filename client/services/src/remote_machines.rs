@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::net::{Ipv4Addr, Ipv6Addr};
 
-use berth_netlink::route_lookup::{RouteKind, routes_to};
+use berth_linux::route_lookup::{RouteKind, routes_to};
 use berth_wire::maps::CollectMap as _;
 
 /// The state's code in `/proc/net/tcp`.
@@ -23,7 +23,7 @@ pub fn behind_default_route() -> BTreeSet<Ipv4Addr> {
     // Connections through a tunnel that was removed still look established.
     let own = with_route(connections.iter().map(|(local, _)| *local), RouteKind::Local);
     let peers = connections.iter().filter(|(local, _)| own.contains(local));
-    let config = berth_dns::resolv_conf(false);
+    let config = berth_dns_protocol::resolv_conf(false);
     let servers = config
         .lines()
         .filter_map(|line| line.strip_prefix("nameserver")?.split_whitespace().next()?.parse().ok());

@@ -49,10 +49,10 @@ impl CertificateExpiry {
             last_warning: None,
         };
         watcher.check();
-        let task = berth_tasks::spawn(async move {
+        let task = berth_futures::spawn(async move {
             loop {
                 tokio::time::sleep(CHECK_INTERVAL).await;
-                let checked = berth_tasks::spawn_blocking(move || {
+                let checked = berth_futures::spawn_blocking(move || {
                     watcher.check();
                     watcher
                 });

@@ -8,7 +8,7 @@ use std::time::Duration;
 use anyhow::{anyhow, bail};
 use berth_cli::args::etcd::{FlagError, ParsedFlags, config_error};
 use berth_cli::args::{GatewayTlsFlags, GlobalFlags, ProxyArgs};
-use berth_dns::SrvDiscovery;
+use berth_dns_protocol::SrvDiscovery;
 use berth_node::{
     ClientTlsSettings, FileFlag, InitialCluster, InitialMember, NodeConfig, ProxyConfig, ProxyTls, TlsSettings,
 };

@@ -85,7 +85,7 @@ fn a_build_names_its_own_commit_or_none() {
     let head = trees.head("main");
     trees.expect("main", "GIT_DIR=/missing GIT_INDEX_FILE=/missing", &head);
 
-    let test_build = trees.shell("main", "DEP_BERTH_HOOKS_ENABLED=1 ~/script");
+    let test_build = trees.shell("main", "DEP_BERTH_TEST_HOOKS_ENABLED=1 ~/script");
     assert_eq!(instructions(&test_build, "rerun-if-changed"), ["build.rs"]);
 
     if trees.shell("", "id -u") != "0\n" {

@@ -4,7 +4,7 @@ use std::str::FromStr;
 
 use clap::Args;
 
-use berth_discovery::announce::key_segment_error;
+use berth_services::announce::key_segment_error;
 
 /// Forward connections to the instances of a service
 ///

@@ -6,14 +6,14 @@ use std::net::IpAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use berth_discovery::layout::RegistryLayout;
 use berth_sdk::Endpoint;
+use berth_services::layout::RegistryLayout;
 use clap::{ArgGroup, Args};
 
 use super::keys::parse_duration;
 use super::servers::layout_value_parser;
-use berth_discovery::announce::key_segment_error;
-use berth_discovery::endpoints::is_valid_hostname_or_ip;
+use berth_services::announce::key_segment_error;
+use berth_services::endpoints::is_valid_hostname_or_ip;
 
 /// Register a non-container process as a service while it runs.
 ///

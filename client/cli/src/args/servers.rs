@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::LazyLock;
 
-use berth_discovery::layout::RegistryLayout;
+use berth_services::layout::RegistryLayout;
 use berth_wire::address_pool::AddressPool;
 use clap::Args;
 use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser};
@@ -309,8 +309,8 @@ pub struct EngineFlags {
     /// Docker Hub mirror to try first; may be repeated
     #[arg(long, env, value_name = "URL", value_delimiter = ',', help_heading = "Engine")]
     pub registry_mirror: Vec<String>,
-    /// Registry (HOST, HOST:PORT or a network) to use without verified TLS, as registries on this host always are; may be given
-    /// several times
+    /// Registry (HOST, HOST:PORT or a network) to use without verified TLS, as registries on this host always are; may
+    /// be given several times
     #[arg(long, env, value_name = "HOST", value_delimiter = ',', help_heading = "Engine")]
     pub insecure_registry: Vec<String>,
     /// Name of the nftables table

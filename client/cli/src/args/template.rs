@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use clap::Args;
 
 use super::keys::parse_duration;
-use berth_discovery::follow::Debounce;
+use berth_services::follow::Debounce;
 
 /// Render files from templates, and re-render them whenever the keys and services they read change.
 ///
@@ -16,8 +16,8 @@ use berth_discovery::follow::Debounce;
 /// confd resources (conf.d/*.toml) or a confd directory can be given instead of a template; their settings
 /// override the flags.
 ///
-/// Example: berth template haproxy.tmpl:/etc/haproxy/haproxy.cfg --check 'haproxy -c -f {{.src}}' --reload 'systemctl reload
-/// haproxy'
+/// Example: berth template haproxy.tmpl:/etc/haproxy/haproxy.cfg --check 'haproxy -c -f {{.src}}' --reload 'systemctl
+/// reload haproxy'
 #[derive(Debug, Clone, Args)]
 pub(crate) struct TemplateArgs {
     /// Command that validates a new file, {{.src}}, before it replaces {{.dest}}

@@ -8,7 +8,7 @@ use berth_compose::stack::is_task;
 use berth_compose::{
     DownOptions, ImageRemoval, Plan, host_path_warnings, is_removed_by_down, kept_volume_warning, service_name_of,
 };
-use berth_discovery::key_count::KeyCount;
+use berth_services::key_count::KeyCount;
 use berth_wire::docker::{ContainerSummary, VolumeResource};
 use tokio::time::timeout;
 

@@ -6,8 +6,8 @@ use std::path::Path;
 use berth_compose::{
     BuildConfig, BuildSecret, BuildSecretSource, Project, PullPolicy, SERVICE_CONTEXT_PREFIX, Service, names,
 };
+use berth_futures::boxed;
 use berth_sdk::{EngineClient, PullOptions};
-use berth_tasks::boxed;
 use berth_wire::docker::{ImageInspect, ProgressMessage};
 use berth_wire::maps::CollectMap as _;
 use time::OffsetDateTime;

@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use berth_compose::stack::is_task;
 use berth_compose::{ExistingResources, has_unknown_state, replica_number, service_name_of};
+use berth_futures::boxed;
 use berth_sdk::log_merge::{LogMerge, LogSink};
 use berth_sdk::{EngineClient, LogsOptions};
-use berth_tasks::boxed;
 use berth_wire::clock;
 use berth_wire::docker::ContainerSummary;
 use tokio::sync::mpsc;
@@ -138,7 +138,7 @@ fn read_merged(
             source.read_or_report(&options, &sink).await || source.is_task
         }));
     }
-    berth_tasks::spawn(merge.run());
+    berth_futures::spawn(merge.run());
 }
 
 /// Follows the logs of a stack, including those of tasks that start later, until the stack is removed.

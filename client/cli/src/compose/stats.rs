@@ -79,7 +79,7 @@ async fn sample(client: &EngineClient, containers: &[ContainerSummary]) -> Sampl
         let mut calls = JoinSet::new();
         for container in batch {
             let (client, id) = (client.clone(), container.id.clone());
-            calls.spawn(berth_tasks::boxed(async move {
+            calls.spawn(berth_futures::boxed(async move {
                 let stats = timeout(SAMPLE_TIMEOUT, client.stats(&id)).await.ok()?.ok()?;
                 Some((id, stats))
             }));

@@ -258,7 +258,7 @@ async fn download_build_context(url: &str, args: &BuildArgs) -> anyhow::Result<(
     let file = registries.download(url, MAX_REMOTE_CONTEXT_BYTES).await?;
     let (reader, args) = (Box::new(file.into_reader()), args.clone());
     // Use a blocking thread, because reading the download waits on the network.
-    berth_tasks::spawn_blocking(move || read_build_context(reader, &args)).await?
+    berth_futures::spawn_blocking(move || read_build_context(reader, &args)).await?
 }
 
 /// Reads a build context that is either an archive or a bare Dockerfile.

@@ -17,7 +17,7 @@ use crate::keys::kv::StoreSession;
 use crate::keys::store_module::supports_module_api;
 use crate::lease::{Lease, RenewalResult};
 use crate::terminal::{print_diagnostic, print_line};
-use berth_discovery::follow::{Debounce, DirectoryWatcher, KeyValueMap, StoreBackoff};
+use berth_services::follow::{Debounce, DirectoryWatcher, KeyValueMap, StoreBackoff};
 use key_based::KeyBasedCandidate;
 use module_based::LeaderApiCandidate;
 

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use berth_discovery::error_codes::KEY_NOT_FOUND;
 use berth_etcd3::kv::RangeRequest;
 use berth_sdk::{GetOptions, SdkError, V3Error};
+use berth_services::error_codes::KEY_NOT_FOUND;
 use berth_wire::message::shell_word;
 use tokio::time::timeout;
 
@@ -68,7 +68,7 @@ pub(crate) async fn remove(session: &StoreSession, mut args: RmArgs) -> Outcome 
 pub(crate) async fn watch(session: &StoreSession, args: WatchArgs) -> Outcome {
     let other = OtherKeyspace::new(session, args.keyspace, &args.key, args.recursive);
     // The hint must not delay the watch, which would miss changes.
-    berth_tasks::spawn(async move { other.hint().await });
+    berth_futures::spawn(async move { other.hint().await });
     if args.keyspace.v3 {
         v3::watch::watch(session, args).await
     } else {

@@ -17,7 +17,7 @@ use crate::keys::kv::StoreSession;
 use crate::keys::store_module::supports_module_api;
 use crate::lease::{Lease, LeaseLoss, RenewalResult};
 use crate::terminal::{print_diagnostic, print_line};
-use berth_discovery::follow::StoreBackoff;
+use berth_services::follow::StoreBackoff;
 use key_based::KeyBasedLockQueue;
 use module_based::LockApiQueue;
 

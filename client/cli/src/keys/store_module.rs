@@ -10,8 +10,8 @@ use crate::boot_time::BootTime;
 use crate::exit::{self, Failure, STORE_ERROR};
 use crate::lease::{Lease, RenewalResult};
 use crate::terminal::print_diagnostic;
-use berth_discovery::error_codes::{FIRST_RAFT_ERROR, KEY_NOT_FOUND};
-use berth_discovery::follow::StoreBackoff;
+use berth_services::error_codes::{FIRST_RAFT_ERROR, KEY_NOT_FOUND};
+use berth_services::follow::StoreBackoff;
 
 /// Timeout of the long poll that waits for a lock. After a timeout the request is resent, and the client
 /// keeps its position in the queue.

@@ -27,7 +27,7 @@ use crate::exit::{FAILED, Failure, Outcome};
 use crate::keys::kv::StoreSession;
 use crate::terminal::eprint_line;
 use batch::Batch;
-use berth_discovery::error_codes::KEY_NOT_FOUND;
+use berth_services::error_codes::KEY_NOT_FOUND;
 
 /// Maximum input line length. A longer line is skipped and reported as invalid.
 const MAX_LINE_BYTES: u64 = 16 * 1024 * 1024;

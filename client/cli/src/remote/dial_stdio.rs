@@ -41,7 +41,7 @@ pub(crate) async fn run(global: &GlobalFlags) -> Outcome {
         return Ok(0);
     }
     let (mut reader, mut writer) = socket.into_split();
-    berth_tasks::spawn(async move {
+    berth_futures::spawn(async move {
         // The engine may stop reading while it still has output.
         drop(writer.write_all(&start).await);
         drop(copy(&mut input, &mut writer).await);
@@ -62,7 +62,7 @@ async fn serve_streams(input: BufReader<Stdin>, socket: &Path, endpoints: &str) 
     output.flush().await?;
     let accept = |api: Api, stream: Stream| {
         let connecting = connect(api, socket.to_owned(), endpoints.to_owned());
-        berth_tasks::spawn(async move { stream.serve(connecting.await).await });
+        berth_futures::spawn(async move { stream.serve(connecting.await).await });
     };
     Multiplexer::start(output).receive(input, accept).await
 }

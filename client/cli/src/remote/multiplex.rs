@@ -82,7 +82,7 @@ impl Multiplexer {
     pub(super) fn start(writer: impl AsyncWrite + Send + Unpin + 'static) -> Arc<Self> {
         let (outgoing, mut frames) = unbounded_channel::<Vec<u8>>();
         // After an error here, reading fails too.
-        berth_tasks::spawn(async move {
+        berth_futures::spawn(async move {
             let mut writer = BufWriter::new(writer);
             while let Some(frame) = frames.recv().await {
                 writer.write_all(&frame).await?;

@@ -78,7 +78,7 @@ async fn serve_streams(login: Login, mut requests: UnboundedReceiver<Request>) -
         let mut id = 0_u32;
         while let Some(request) = requests.recv().await {
             id = id.wrapping_add(1);
-            berth_tasks::spawn(relay(multiplexer.open(id, request.0), request));
+            berth_futures::spawn(relay(multiplexer.open(id, request.0), request));
         }
     };
     let result = tokio::select! {

@@ -22,10 +22,10 @@ use crate::args::{GlobalFlags, NotifyArgs};
 use crate::exit::Outcome;
 use crate::keys::kv::StoreSession;
 use crate::terminal::{StopSignals, print_diagnostic};
-use berth_discovery::announce::{CHANGE_LOG_SUBDIR, services_directory};
-use berth_discovery::endpoints::INSTANCES_DIR;
-use berth_discovery::follow::{Debounce, DirectoryWatcher};
-use berth_discovery::services::check_quorum;
+use berth_services::announce::{CHANGE_LOG_SUBDIR, services_directory};
+use berth_services::endpoints::INSTANCES_DIR;
+use berth_services::follow::{Debounce, DirectoryWatcher};
+use berth_services::services::check_quorum;
 use departures::{LostInstance, LostInstanceTracker};
 use routes::{RouteProblem, RouteTracker};
 
@@ -106,7 +106,7 @@ pub(crate) async fn run(global: &GlobalFlags, session: &StoreSession, args: Noti
     let mut tracker = LostInstanceTracker::new(&directory, args.service.clone());
     let mut route_tracker = RouteTracker::new(args.service.clone());
     let (sender, waiting) = mpsc::channel(MAX_QUEUED_BATCHES);
-    let mut receiver = berth_tasks::spawn(receiver::deliver(args, waiting));
+    let mut receiver = berth_futures::spawn(receiver::deliver(args, waiting));
     let mut quorum = QuorumMonitor::new(session.client(), below("_majority"));
     let first = tokio::select! {
         change = follower.next() => change.map_err(|failures| session.request_failure(failures, false))?,
@@ -115,9 +115,9 @@ pub(crate) async fn run(global: &GlobalFlags, session: &StoreSession, args: Noti
     tracker.update(first);
     print_diagnostic(&format!("{} services are followed", tracker.service_count()));
     let (backup_sender, mut backup_problems) = mpsc::channel(1);
-    berth_tasks::spawn(backups::watch(session.client().clone(), backup_sender));
+    berth_futures::spawn(backups::watch(session.client().clone(), backup_sender));
     let (route_sender, mut route_reports) = mpsc::channel(1);
-    berth_tasks::spawn(routes::watch(session.client().clone(), route_sender));
+    berth_futures::spawn(routes::watch(session.client().clone(), route_sender));
     let mut batch = NotificationBatch::default();
     loop {
         tokio::select! {

@@ -24,8 +24,8 @@ use crate::exit::{Failure, Outcome};
 use crate::keys::kv::StoreSession;
 use crate::log;
 use crate::terminal::{StopSignals, print_diagnostic};
-use berth_discovery::announce::{Announcer, KeysAtShutdown, RegisteredKeys};
-use berth_discovery::layout::RegistryLayout;
+use berth_services::announce::{Announcer, KeysAtShutdown, RegisteredKeys};
+use berth_services::layout::RegistryLayout;
 use registry::LocalRegistry;
 
 /// Timeout for deleting the keys after a signal. Remaining keys expire by TTL.
@@ -155,7 +155,7 @@ impl AnnouncerHandle {
         let store = session.client().clone();
         let (stop, stopped) = oneshot::channel();
         let announcer = if is_in_container {
-            berth_tasks::spawn(in_container::run(
+            berth_futures::spawn(in_container::run(
                 store,
                 args.prefix.clone(),
                 args.ttl,
@@ -165,7 +165,7 @@ impl AnnouncerHandle {
         } else {
             // Track the registered keys only in memory: if this process is killed, they expire by TTL.
             let announcer = Announcer::new(store, &args.prefix, args.ttl, None, RegisteredKeys::in_memory());
-            berth_tasks::spawn(
+            berth_futures::spawn(
                 announcer
                     .with_layouts(args.registry_layout.clone())
                     .run(registrations, stopped),

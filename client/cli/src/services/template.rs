@@ -31,8 +31,8 @@ use crate::keys::kv::StoreSession;
 use crate::terminal::{StopSignals, print, print_diagnostic};
 use crate::{config_file, shell};
 use atomic_file::{TempFile, is_up_to_date};
-use berth_discovery::announce::services_directory;
-use berth_discovery::follow::{RELIST_INTERVAL, StoreBackoff, Watches};
+use berth_services::announce::services_directory;
+use berth_services::follow::{RELIST_INTERVAL, StoreBackoff, Watches};
 use jobs::{RenderJob, collect_render_jobs};
 use reader::StoreReader;
 use source::ParsedTemplate;
@@ -189,7 +189,7 @@ impl TemplateRunner {
     async fn render(&self, job: &RenderJob) -> (Result<String, RenderError>, BTreeMap<String, u64>) {
         let reader = self.reader();
         let (job, directory, keys) = (job.clone(), self.directory.clone(), Arc::clone(&reader));
-        let rendered = berth_tasks::spawn_blocking(move || load_template(&job, &keys, &directory)?.render()).await;
+        let rendered = berth_futures::spawn_blocking(move || load_template(&job, &keys, &directory)?.render()).await;
         let mut read_state = reader.cache();
         let text = match (read_state.failure.take(), rendered) {
             (Some(error), _) => Err(RenderError::StoreUnavailable(error)),

@@ -24,10 +24,10 @@ use crate::docker::containers::now_unix_nanos;
 use crate::exit::{self, FAILED, Failure, Outcome};
 use crate::keys::kv::StoreSession;
 use crate::terminal::{eprint_line, print, print_line, report_line};
-use berth_discovery::announce::{
+use berth_services::announce::{
     CHANGE_LOG_SUBDIR, ChangeLogEntry, INSTANCES_SUBDIR, InstanceDocument, key_segment_error, services_directory,
 };
-use berth_discovery::reachability::{Reachability, bridge_reachability};
+use berth_services::reachability::{Reachability, bridge_reachability};
 use explain::{DiscoveryEvidence, explain, short_name};
 use services::{Catalog, published_ports, starting_task};
 

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use berth_dns::UdpResponder;
+use berth_dns_protocol::UdpResponder;
 use berth_relay::{DatagramService, connect_upstream_udp, relay_datagrams};
 use tokio::net::{UdpSocket, lookup_host};
 use tokio::sync::watch;

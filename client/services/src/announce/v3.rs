@@ -11,8 +11,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use berth_futures::boxed;
 use berth_sdk::V3Error;
-use berth_tasks::boxed;
 use berth_wire::maps::CollectMap as _;
 use berth_wire::registration::{Registration, Registrations};
 use tokio::sync::watch;

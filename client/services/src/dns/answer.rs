@@ -1,6 +1,6 @@
 //! Builds the DNS response for a query. Pure except for the round-robin counters.
 
-use berth_dns::{empty_response, encode_within_limit, max_response_size};
+use berth_dns_protocol::{empty_response, encode_within_limit, max_response_size};
 use hickory_resolver::proto::op::{Message, MessageType, OpCode, Query, ResponseCode};
 use hickory_resolver::proto::rr::rdata::SOA;
 use hickory_resolver::proto::rr::rdata::opt::EdnsOption;

@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use berth_dns::HostNameServers;
+use berth_dns_protocol::HostNameServers;
 use tokio::sync::watch;
 
 use super::answer::HEADER_LEN;

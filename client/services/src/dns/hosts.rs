@@ -6,7 +6,7 @@ use std::net::IpAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use berth_tasks::boxed;
+use berth_futures::boxed;
 use hickory_resolver::proto::rr::Name;
 use tokio::net::lookup_host;
 use tokio::task::JoinSet;

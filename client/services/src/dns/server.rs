@@ -8,9 +8,9 @@ use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
 use berth_access::CallingContainer;
-use berth_dns::{error_response, nxdomain_for_local_ptr_query};
+use berth_dns_protocol::{error_response, nxdomain_for_local_ptr_query};
+use berth_futures::boxed;
 use berth_sdk::EtcdClient;
-use berth_tasks::boxed;
 use hickory_resolver::proto::op::ResponseCode;
 use tokio::runtime::Handle;
 use tokio::sync::OnceCell;

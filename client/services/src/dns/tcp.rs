@@ -6,8 +6,8 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use berth_dns::{read_message, write_message};
-use berth_tasks::boxed;
+use berth_dns_protocol::{read_message, write_message};
+use berth_futures::boxed;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{sleep, timeout};

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::Duration;
 
-use berth_dns::{
+use berth_dns_protocol::{
     DropCounter, PacketInfo, QueryDropReason, enlarge_recv_buffer, recv_cmsg_buffer, send_cmsg_buffer, send_from,
     socket_address,
 };

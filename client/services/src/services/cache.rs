@@ -153,7 +153,7 @@ impl SharedServiceCache {
         let (services, mut container_changes) = (self.clone(), local_containers.changes.clone());
         // The local containers are set only once, since a process has a single engine.
         if self.local_containers.set(local_containers).is_ok() {
-            berth_tasks::spawn(async move {
+            berth_futures::spawn(async move {
                 while container_changes.changed().await.is_ok() {
                     services.lock_for_update().journal.touch_all();
                 }
@@ -165,7 +165,7 @@ impl SharedServiceCache {
     /// An app that starts with its host, or whose query has waited for this process, often asks only once.
     pub fn become_ready(&self, routes: Option<impl Future<Output = ()> + Send + 'static>) {
         let (cache, mut updates) = (self.clone(), self.updates());
-        berth_tasks::spawn(async move {
+        berth_futures::spawn(async move {
             let is_loaded = || cache.with_cached_services(|all| all.is_some_and(|all| all.has_documents));
             let known = async {
                 if let Some(routes) = routes {

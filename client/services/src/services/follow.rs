@@ -222,7 +222,9 @@ async fn follow_network(services: &SharedServiceCache) {
 
 async fn look_up_routes(services: &SharedServiceCache) -> Option<ReachabilityMap> {
     let addresses = services.bridge_addresses();
-    berth_tasks::spawn_blocking(|| check_reachability(addresses)).await.ok()
+    berth_futures::spawn_blocking(|| check_reachability(addresses))
+        .await
+        .ok()
 }
 
 /// Like [`check_quorum`], but also fails if the key is denied.

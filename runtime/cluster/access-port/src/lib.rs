@@ -105,7 +105,7 @@ impl AccessPort {
                 Ok((socket, client)) => {
                     let (server, config) = (Arc::clone(&server), Arc::clone(&config));
                     let probation = unidentified.admit(client.ip());
-                    berth_tasks::spawn(async move {
+                    berth_futures::spawn(async move {
                         if let Err(error) = server.serve(socket, config, probation).await {
                             tracing::debug!(%client, %error, "a connection to an access port ended");
                         }

@@ -6,10 +6,10 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use berth_discovery::announce::{RegisteredServices, SHORT_ID_LEN};
+use berth_futures::boxed;
 use berth_scheduler::services::standby::StandbyImages;
 use berth_scheduler::{Changes, Container, LocalState, PlacementFailure, ReconcileStep, State};
-use berth_tasks::boxed;
+use berth_services::announce::{RegisteredServices, SHORT_ID_LEN};
 use berth_wire::cluster::Reserved;
 use berth_wire::registration::Registrations;
 use berth_wire::transaction::Transaction;

@@ -19,11 +19,11 @@ use std::time::Duration;
 
 use berth_access::StoreConnector;
 use berth_access_port::AccessPort;
-use berth_discovery::announce::Fencing;
+use berth_futures::boxed;
 use berth_scheduler::budget::MEMORY_BUDGET_ATTRIBUTE;
 use berth_scheduler::{DEFAULT_PEER_PORT, PEER_PORT_ATTRIBUTE, keys};
 use berth_sdk::EtcdClient;
-use berth_tasks::boxed;
+use berth_services::announce::Fencing;
 use berth_wire::cluster::{HOSTS_KEY, HostRow};
 use berth_wire::log_options::LogOptions;
 use berth_wire::task_commands::ContainerCommand;

@@ -51,11 +51,11 @@ mod state;
 mod transport;
 
 pub use api::{Api, check_label};
-pub use berth_discovery::key_count::KeyCount;
 pub use berth_exec::https::HttpsConfig;
 pub use berth_scheduler::keys::quorum_recovery as quorum_recovery_key;
 pub use berth_scheduler::volumes::mover::Mark;
 pub use berth_scheduler::{restore_warnings, writes_after_restore};
+pub use berth_services::key_count::KeyCount;
 pub use berth_volumes::restic;
 pub use berth_volumes::{Thaw, VolumeSettings};
 pub use cluster::{Cluster, ClusterSettings, Ownership, is_cloned_host, startup_store_role};

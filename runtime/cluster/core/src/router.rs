@@ -13,7 +13,7 @@ use std::io;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use berth_tasks::boxed;
+use berth_futures::boxed;
 use berth_wire::cluster::HostDocument;
 use bytes::BytesMut;
 use http::StatusCode;
@@ -172,7 +172,7 @@ impl Router {
                     Arc::clone(self),
                     Route::Forward(self.identity.id.clone(), head.target.clone()),
                 );
-                berth_tasks::spawn(async move { router.dispatch(&head, &mut client, Ok(route)).await });
+                berth_futures::spawn(async move { router.dispatch(&head, &mut client, Ok(route)).await });
                 break;
             }
             pipelined = head.prepare_keep_alive(&mut client).await?;

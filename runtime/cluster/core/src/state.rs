@@ -12,9 +12,9 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
-use berth_discovery::follow::index_from_not_found_error;
 use berth_scheduler::keys;
 use berth_sdk::{EtcdClient, KeysCall};
+use berth_services::follow::index_from_not_found_error;
 use tokio::sync::watch;
 
 use crate::error::ClusterError;

@@ -62,8 +62,8 @@ impl Server {
         };
         let client = socket.client().clone();
         // Each stage has its own box, so that an idle connection does not keep the space of its handshake.
-        let opening = berth_tasks::boxed(self.clone().open(socket, peer.to_canonical()));
-        berth_tasks::spawn(async move {
+        let opening = berth_futures::boxed(self.clone().open(socket, peer.to_canonical()));
+        berth_futures::spawn(async move {
             let serving = async {
                 let opened = tokio::select! {
                     biased;
@@ -131,7 +131,7 @@ impl Server {
                 .initial_stream_window_size(MAX_WINDOW_BYTES / 2)
                 .max_send_buf_size(MAX_BUFFER_BYTES)
                 .serve_connection(transport, service);
-            berth_tasks::boxed(drive(Box::pin(connection), client, |connection| {
+            berth_futures::boxed(drive(Box::pin(connection), client, |connection| {
                 connection.graceful_shutdown()
             }))
         } else {
@@ -141,7 +141,7 @@ impl Server {
                 .max_buf_size(limits.buffer_bytes())
                 .serve_connection(transport, service)
                 .with_upgrades();
-            berth_tasks::boxed(drive(Box::pin(connection), client, |connection| {
+            berth_futures::boxed(drive(Box::pin(connection), client, |connection| {
                 connection.graceful_shutdown()
             }))
         }
@@ -176,6 +176,6 @@ impl hyper::service::Service<Request<Incoming>> for Service {
     fn call(&self, request: Request<Incoming>) -> Self::Future {
         let busy = self.client.begin_request(!request.body().is_end_stream());
         let responder = self.responder.clone();
-        berth_tasks::boxed(async move { Ok(responder.respond(request, busy).await) })
+        berth_futures::boxed(async move { Ok(responder.respond(request, busy).await) })
     }
 }

@@ -103,7 +103,7 @@ impl HostWatch {
 
 impl<F: Future + Send + 'static> Executor<F> for HostWatch {
     fn execute(&self, future: F) {
-        berth_tasks::spawn(self.clone().until_lost(future));
+        berth_futures::spawn(self.clone().until_lost(future));
     }
 }
 
@@ -162,7 +162,7 @@ impl Pool {
             link,
         };
         if !lease.is_reused {
-            lease.link = berth_tasks::boxed(self.connect(protocol)).await;
+            lease.link = berth_futures::boxed(self.connect(protocol)).await;
             lock(&self.state).failed_at = lease.link.is_none().then(Instant::now);
             self.is_suspect.store(lease.link.is_none(), Relaxed);
         }
@@ -195,7 +195,7 @@ impl Pool {
                 let mut builder = http1::Builder::new();
                 builder.max_buf_size(self.limits.buffer_bytes());
                 let (sender, connection) = builder.handshake(TokioIo::new(stream)).await.ok()?;
-                let driver = berth_tasks::spawn(self.host.clone().until_lost(connection.with_upgrades()));
+                let driver = berth_futures::spawn(self.host.clone().until_lost(connection.with_upgrades()));
                 Some(Link::Exclusive(Exclusive { sender, driver }))
             }
             Protocol::H2c => self.multiplex(stream).await.map(Link::Multiplexed),
@@ -281,7 +281,7 @@ impl Lease {
             Some(Link::Exclusive(link)) if link.sender.is_ready() => self.pool.keep(link),
             // The task may have responded before the end of the request's body.
             Some(Link::Exclusive(mut link)) if !link.sender.is_closed() => {
-                berth_tasks::spawn(async move {
+                berth_futures::spawn(async move {
                     if link.sender.ready().await.is_ok() {
                         self.pool.keep(link);
                     }

@@ -33,7 +33,7 @@ impl Proxy {
     pub fn new(limits: Limits) -> Self {
         let router = Arc::new(Router::new(limits));
         let clients = Arc::new(Clients::new(limits));
-        berth_tasks::spawn(sweep(router.clone(), Arc::downgrade(&clients)));
+        berth_futures::spawn(sweep(router.clone(), Arc::downgrade(&clients)));
         Self {
             runtime: Handle::current(),
             router,
@@ -56,7 +56,7 @@ impl Proxy {
         let server = Server::new(self.router.clone(), self.clients.clone(), scheme).map_err(io::Error::other)?;
         let listener = TcpListener::from_std(listener)?;
         let mut is_stopped = self.is_stopped.subscribe();
-        berth_tasks::spawn(async move {
+        berth_futures::spawn(async move {
             tokio::select! {
                 biased;
                 _ = is_stopped.wait_for(|&is_stopped| is_stopped) => {}

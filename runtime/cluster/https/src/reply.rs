@@ -99,7 +99,7 @@ impl Body for Reply {
 impl<F: Future<Output = ()> + Send + 'static> Executor<F> for StreamExecutor {
     fn execute(&self, stream: F) {
         let stall = self.0;
-        berth_tasks::spawn(UNREAD_SINCE.scope(Cell::new(None), async move {
+        berth_futures::spawn(UNREAD_SINCE.scope(Cell::new(None), async move {
             let mut stream = pin!(stream);
             let mut timer = pin!(None);
             poll_fn(|cx| {

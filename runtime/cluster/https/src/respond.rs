@@ -134,7 +134,7 @@ fn relay(
         return Ok(response.map(|body| Content::stream(body, lease)));
     }
     let client = upgrade.ok_or(StatusCode::BAD_GATEWAY)?;
-    berth_tasks::spawn(tunnel(client, hyper::upgrade::on(&mut response), lease, busy.clone()));
+    berth_futures::spawn(tunnel(client, hyper::upgrade::on(&mut response), lease, busy.clone()));
     Ok(response.map(|_| Content::Text(Bytes::new())))
 }
 

@@ -12,7 +12,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// If a test has set the point, reports that it is reached and returns its file.
 fn reach(point: &str) -> Option<PathBuf> {
-    let path = berth_hooks::HOOKS.pause_dir.as_ref()?.join(point);
+    let path = berth_test_hooks::HOOKS.pause_dir.as_ref()?.join(point);
     (path.exists() && File::create(path.with_extension("reached")).is_ok()).then_some(path)
 }
 

@@ -7,8 +7,8 @@ use std::process::{Command, Output};
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
+use berth_futures::spawn_blocking;
 use berth_sdk::{Endpoint, EngineClient};
-use berth_tasks::spawn_blocking;
 use nix::sched::{CloneFlags, unshare};
 use tokio::time::timeout;
 

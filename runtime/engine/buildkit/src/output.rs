@@ -58,7 +58,7 @@ impl Write for ChannelWriter {
 fn write_archive(engine: &EngineHandle, id: &str, feed: ArchiveSender) -> WriterTask {
     let (engine, id) = (engine.clone(), id.to_owned());
     let writer = io::BufWriter::with_capacity(CHUNK_BYTES, ChannelWriter(feed));
-    berth_tasks::spawn(async move { engine.images().export_rootfs(&id, writer).await })
+    berth_futures::spawn(async move { engine.images().export_rootfs(&id, writer).await })
 }
 
 async fn join_writer(writing: WriterTask) -> Result<(), Status> {
@@ -207,7 +207,7 @@ fn read_archive(
     let (feed, mut incoming) = IncomingArchive::new(permit);
     let writing = write_archive(engine, id, feed);
     let (sender, parts) = mpsc::channel(CHUNK_QUEUE_CAPACITY);
-    let reading = berth_tasks::spawn_blocking(move || {
+    let reading = berth_futures::spawn_blocking(move || {
         let gone = |_| io::Error::from(io::ErrorKind::BrokenPipe);
         let mut archive = tar::Archive::new(&mut incoming);
         for entry in archive.entries()? {

@@ -43,7 +43,7 @@ pub(crate) fn open(
             }
         }
     };
-    berth_tasks::spawn(async move {
+    berth_futures::spawn(async move {
         tokio::join!(shared.sessions.run(id, theirs), inbound, outbound);
     });
     chunks

@@ -179,7 +179,7 @@ impl Images<'_> {
         }
         // Trim the cache in the background.
         let actions = self.0.actions.clone();
-        berth_tasks::spawn(async move {
+        berth_futures::spawn(async move {
             if let Err(error) = actions.with_image_store(ImageStore::trim_build_cache).await {
                 tracing::warn!(%error, "cannot trim the build cache; the next build will retry");
             }

@@ -61,7 +61,7 @@ impl Daemon {
                 stop,
                 server,
                 front_lost,
-                socket: berth_tasks::spawn(file.monitor(listener_tx, stopped)),
+                socket: berth_futures::spawn(file.monitor(listener_tx, stopped)),
                 tcp_addrs,
             }),
             Err(error) => {
@@ -140,7 +140,7 @@ impl Listeners {
     ) -> Result<(JoinHandle<()>, watch::Receiver<bool>), DaemonError> {
         let (lost_tx, lost) = watch::channel(false);
         let server = match self {
-            Self::InProcess(listener, tcp) => berth_tasks::spawn(socket::serve(
+            Self::InProcess(listener, tcp) => berth_futures::spawn(socket::serve(
                 (listener, new_listeners),
                 tcp,
                 api.access_port(),
@@ -149,7 +149,7 @@ impl Listeners {
             )),
             Self::Front(process) => {
                 let (ready, is_ready) = oneshot::channel();
-                let server = berth_tasks::spawn(process.supervise(api, new_listeners, stop, ready, lost_tx));
+                let server = berth_futures::spawn(process.supervise(api, new_listeners, stop, ready, lost_tx));
                 if let Err(error) = front::wait_ready(is_ready).await {
                     // Wait for the front (API listener) process to exit, so that its stderr reaches the log.
                     drop(timeout(front::EXIT_TIMEOUT, server).await);

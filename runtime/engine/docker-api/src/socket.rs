@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use ::http::{HeaderValue, Request, Response, StatusCode, header};
 use axum::body::Body;
-use berth_tasks::boxed;
+use berth_futures::boxed;
 use berth_tls::{TlsAcceptError, UnauthenticatedConnections};
 use berth_wire::failure::chain;
 use hyper::body::Incoming;
@@ -308,7 +308,7 @@ async fn serve_unix<A: RequestHandler>(
             return;
         };
         let server_context = server_context.clone();
-        berth_tasks::spawn(async move {
+        berth_futures::spawn(async move {
             let disconnect = DisconnectWatch::new(&stream);
             serve_connection(UpgradeBarrier::new(stream), disconnect, &server_context).await;
             drop((permit, server_context));
@@ -325,7 +325,7 @@ async fn serve_tcp<A: RequestHandler>(listener: TcpListener, tls: Tls, server_co
         drop(permit);
         let probation = unidentified.admit(client.ip());
         let (tls, server_context) = (tls.clone(), server_context.clone());
-        berth_tasks::spawn(async move {
+        berth_futures::spawn(async move {
             set_socket_options(&stream);
             let disconnect = DisconnectWatch::new(&stream);
             let Some(accepted) = probation.run(tls.accept(stream)).await else {

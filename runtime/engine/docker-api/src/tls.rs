@@ -73,7 +73,7 @@ impl Tls {
         if self.config.is_check_due() {
             let tls = self.clone();
             // Ignore a `JoinError`: it only means that the engine is shutting down.
-            drop(berth_tasks::spawn_blocking(move || tls.reload_if_changed()).await);
+            drop(berth_futures::spawn_blocking(move || tls.reload_if_changed()).await);
         }
         self.config.get()
     }

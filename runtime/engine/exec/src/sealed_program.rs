@@ -101,7 +101,7 @@ fn open_recorded(record: &Path, original: &str) -> Option<File> {
 /// Opens the sealed memfd copy of the executable that a test provides, which lets a thousand
 /// test engines share one copy. Ignored if it is not sealed or differs in size from the executable.
 fn open_shared_test_executable(executable: &File) -> Option<File> {
-    let copy = File::open(berth_hooks::HOOKS.sealed_copy.as_ref()?).ok()?;
+    let copy = File::open(berth_test_hooks::HOOKS.sealed_copy.as_ref()?).ok()?;
     let is_same = copy.metadata().ok()?.len() == executable.metadata().ok()?.len();
     (is_same && is_sealed(&copy)).then_some(copy)
 }

@@ -4,8 +4,8 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use berth_access::{CallingContainer, MaintenanceRequest, SelfRegistrations, StoreConnector, audit};
-use berth_discovery::services::SharedServiceCache;
 use berth_sdk::EtcdClient;
+use berth_services::services::SharedServiceCache;
 use berth_wire::access::ClientInfo;
 use berth_wire::registration::Registrations;
 use tokio::sync::{Notify, Semaphore, mpsc, watch};

@@ -3,7 +3,7 @@
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use berth_discovery::follow::IDLE_CONNECTION_TIMEOUT;
+use berth_services::follow::IDLE_CONNECTION_TIMEOUT;
 use bytes::Bytes;
 use futures_util::TryStreamExt;
 use http::header::EXPECT;

@@ -1,5 +1,6 @@
 //! The server behind each container's keys socket. It serves lookups, watches and registrations below the services
-//! prefix itself, as well as Consul's API, and passes everything else to the store, which enforces the container's scope.
+//! prefix itself, as well as Consul's API, and passes everything else to the store, which enforces the container's
+//! scope.
 //!
 //! ```text
 //!   listener ─┬► routes ─┬► lookup ► view ► catalog
@@ -32,10 +33,10 @@ use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use berth_access::{CallingContainer, KeysSocketServer, SelfRegistrations, StoreConnector};
-use berth_discovery::follow::IDLE_CONNECTION_TIMEOUT;
-use berth_discovery::services::SharedServiceCache;
+use berth_futures::boxed;
 use berth_sdk::EtcdClient;
-use berth_tasks::boxed;
+use berth_services::follow::IDLE_CONNECTION_TIMEOUT;
+use berth_services::services::SharedServiceCache;
 use berth_wire::registration::Registrations;
 use tokio::sync::watch;
 use tokio::task::JoinSet;

@@ -9,8 +9,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use berth_access::CallingContainer;
-use berth_discovery::announce::{SHORT_ID_LEN, engine_registers, parse_endpoint_key};
-use berth_discovery::services::is_service_name;
+use berth_services::announce::{SHORT_ID_LEN, engine_registers, parse_endpoint_key};
+use berth_services::services::is_service_name;
 use berth_wire::etcd::{Event, Node};
 use berth_wire::registration::{InstanceState, Registration, Registrations, SelfRegisteredPort};
 use bytes::Bytes;

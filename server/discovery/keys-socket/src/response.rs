@@ -1,7 +1,7 @@
 //! Responses and errors in the form of etcd's v2 API.
 
-use berth_discovery::error_codes::{FIRST_RAFT_ERROR, HISTORY_CLEARED, KEY_NOT_FOUND, UNAUTHORIZED};
 use berth_sdk::SdkError;
+use berth_services::error_codes::{FIRST_RAFT_ERROR, HISTORY_CLEARED, KEY_NOT_FOUND, UNAUTHORIZED};
 use berth_wire::etcd::ErrorBody;
 use bytes::Bytes;
 use http::header::{CONTENT_TYPE, RETRY_AFTER};

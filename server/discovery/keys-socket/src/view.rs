@@ -12,8 +12,8 @@ use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Instant;
 
-use berth_discovery::announce::parse_endpoint_key;
-use berth_discovery::services::is_service_name;
+use berth_services::announce::parse_endpoint_key;
+use berth_services::services::is_service_name;
 use berth_wire::access::is_within;
 use berth_wire::etcd::{Event, Node};
 

@@ -149,7 +149,7 @@ impl MemoryBudget {
         work: impl Future<Output = T> + Send + 'static,
     ) -> Option<T> {
         let permit = self.detached.take(TASK_OVERHEAD_BYTES + bytes).await;
-        let task = berth_tasks::spawn(async move {
+        let task = berth_futures::spawn(async move {
             let _permit = permit;
             work.await
         });

@@ -3,7 +3,7 @@
 use crate::budget::MemoryShares;
 use crate::error::BootstrapError;
 use crate::tls::NodeTls;
-use berth_dns::SrvDiscovery;
+use berth_dns_protocol::SrvDiscovery;
 use berth_wire::prometheus::Page;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};

@@ -91,7 +91,7 @@ struct Options {
 
 impl Default for Options {
     fn default() -> Options {
-        let lowered = berth_hooks::HOOKS.segment_bytes;
+        let lowered = berth_test_hooks::HOOKS.segment_bytes;
         Options {
             segment_bytes: lowered.map_or(SEGMENT_BYTES, |bytes| bytes.clamp(1 << 20, SEGMENT_BYTES)),
             reserve_bytes: RESERVED_DISK_SPACE_BYTES,

@@ -14,12 +14,12 @@ use crate::peers::{Peers, ReceivedSnapshot};
 use crate::published::PublishedState;
 use crate::requests::{PendingReply, Request, SharedNodeState, WatchResponse};
 use crate::watch_hub::WatchHub;
+use berth_futures::boxed_fn;
 use berth_replica::{
     ChangeError, ChangeReply, Effect, Input, Millis, Persist, Replica, Reply, ReplyError, RequestId, Role,
     SnapshotMeta, Status,
 };
 use berth_store::{Keyspace, Store, View};
-use berth_tasks::boxed_fn;
 use berth_wire::failure::chain;
 use std::collections::HashMap;
 use std::sync::Arc;

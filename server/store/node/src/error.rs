@@ -236,7 +236,7 @@ pub enum BootstrapError {
     DiscoveryTls(#[source] TlsError),
     /// The SRV lookup failed.
     #[error(transparent)]
-    Srv(#[from] berth_dns::SrvError),
+    Srv(#[from] berth_dns_protocol::SrvError),
     /// No SRV record matches this member.
     #[error("--discovery-srv {domain}: no record names this member ({urls}, --initial-advertise-peer-urls)")]
     SrvSelfNotListed {

@@ -7,7 +7,7 @@ use crate::error::NodeError;
 use crate::listen::{BoundListener, Listener, listen};
 use crate::tls::Tls;
 use crate::tls_setup;
-use berth_tasks::boxed;
+use berth_futures::boxed;
 use berth_wire::access::ClientInfo;
 use futures_util::future::BoxFuture;
 use std::net::SocketAddr;

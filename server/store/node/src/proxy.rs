@@ -12,7 +12,7 @@ use crate::config::InitialMember;
 use crate::error::NodeError;
 use crate::listen::{BoundListener, Listener, listen};
 use crate::tls::{self, ClientTlsSettings, Port, Tls, TlsSettings};
-use berth_dns::SrvDiscovery;
+use berth_dns_protocol::SrvDiscovery;
 use forward::Gateway;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
@@ -120,7 +120,7 @@ impl Proxy {
         let (alive_sender, alive) = mpsc::channel(1);
         let connection_slots = Arc::new(Semaphore::new(MAX_CONNECTIONS));
         for (listener, secure) in listeners.into_iter().map(BoundListener::into_parts) {
-            berth_tasks::spawn(accept_loop(
+            berth_futures::spawn(accept_loop(
                 listener,
                 tls.clone().filter(|_| secure),
                 Arc::clone(&gateway),
@@ -129,7 +129,7 @@ impl Proxy {
                 alive_sender.clone(),
             ));
         }
-        let tracking = berth_tasks::spawn(async move {
+        let tracking = berth_futures::spawn(async move {
             tokio::join!(
                 members::refresh_periodically(Arc::clone(&members)),
                 health::monitor(members)
@@ -188,7 +188,7 @@ async fn accept_loop(
         };
         let (gateway, draining, alive) = (Arc::clone(&gateway), draining.clone(), alive.clone());
         let tls = tls.clone();
-        berth_tasks::spawn(async move {
+        berth_futures::spawn(async move {
             serve(socket, tls.as_ref(), address, &gateway, draining).await;
             drop((permit, alive));
         });

@@ -120,7 +120,7 @@ pub(super) async fn plan_changes(
     let mut calls = Vec::new();
     for mut service in services {
         let (planner, stored) = (Arc::clone(&planner), stack.service(&service.target.name).cloned());
-        calls.push(berth_tasks::spawn(async move {
+        calls.push(berth_futures::spawn(async move {
             let change = planner.plan(&mut service, stored).await;
             let change = change.with_context(|| format!("service {}", service.target.name));
             change.map(|change| (service, change))

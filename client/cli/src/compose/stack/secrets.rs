@@ -65,7 +65,7 @@ pub(super) async fn store(client: &EngineClient, project: &str, files: &[ConfigO
                 let path = format!("/{section}/{}/update?version={version}&if-changed=1", file.name);
                 updates.push((
                     file,
-                    berth_tasks::spawn(async move { client.post_value(&path, &spec).await }),
+                    berth_futures::spawn(async move { client.post_value(&path, &spec).await }),
                 ));
             } else {
                 let created = client.post_value(&format!("/{section}/create"), &spec).await;

@@ -67,7 +67,7 @@ impl AttachSession<'_> {
         let mut resized = signal(SignalKind::window_change())?;
         let keys = (self.tty && self.stdin).then(|| self.keys.clone());
         let (detach_tx, detached) = oneshot::channel();
-        let input = berth_tasks::spawn(forward_stdin(attached.take_input(), self.stdin, keys, detach_tx));
+        let input = berth_futures::spawn(forward_stdin(attached.take_input(), self.stdin, keys, detach_tx));
         self.initial_resize().await;
         let mut detached = pin!(async {
             match detached.await {

@@ -13,8 +13,8 @@ use crate::exit::{self, Failure};
 use crate::keys::store_module::STORE_UNREACHABLE_STATUS;
 use crate::lease::{Lease, RenewalResult};
 use crate::terminal::print_diagnostic;
-use berth_discovery::error_codes::{COMPARE_FAILED, KEY_EXISTS, KEY_NOT_FOUND};
-use berth_discovery::follow::{EventOrGap, ResumableWatch, StoreBackoff, store_error_code};
+use berth_services::error_codes::{COMPARE_FAILED, KEY_EXISTS, KEY_NOT_FOUND};
+use berth_services::follow::{EventOrGap, ResumableWatch, StoreBackoff, store_error_code};
 
 /// A candidate whose name is stored in the election key while it leads.
 pub(super) struct KeyBasedCandidate<'a> {
@@ -48,7 +48,7 @@ impl<'a> KeyBasedCandidate<'a> {
         let call = call.form("value", self.name).form("ttl", self.ttl);
         let guard = Arc::clone(&self.create_lock).lock_owned().await;
         let (client, has_led) = (self.client.clone(), Arc::clone(&self.has_led));
-        let result = berth_tasks::spawn(async move {
+        let result = berth_futures::spawn(async move {
             let result = client.send(&call).await;
             has_led.store(result.is_ok(), Ordering::Relaxed);
             drop(guard);

@@ -6,9 +6,9 @@ use std::net::SocketAddrV4;
 use berth_sdk::{EtcdClient, GetOptions, SdkError};
 use berth_wire::etcd::Node;
 
-use berth_discovery::endpoints::{EndpointOwners, INSTANCES_DIR, Instance, Reading, ServiceEndpoint};
-use berth_discovery::error_codes::{KEY_NOT_FOUND, UNAUTHORIZED};
-use berth_discovery::reachability::{Reachability, bridge_reachability};
+use berth_services::endpoints::{EndpointOwners, INSTANCES_DIR, Instance, Reading, ServiceEndpoint};
+use berth_services::error_codes::{KEY_NOT_FOUND, UNAUTHORIZED};
+use berth_services::reachability::{Reachability, bridge_reachability};
 
 /// Criteria for selecting a service's endpoints.
 #[derive(Debug, Clone, Copy)]

@@ -9,9 +9,9 @@ use crate::args::{ExecWatchArgs, PortFilter};
 use crate::child::{Child, Signals};
 use crate::exit::{Failure, Outcome};
 use crate::terminal::print_diagnostic;
-use berth_discovery::announce::{key_segment_error, services_directory};
-use berth_discovery::endpoints::{EndpointOwners, endpoints_by_service};
-use berth_discovery::follow::{Debounce, DirectoryWatcher, KeyValueMap};
+use berth_services::announce::{key_segment_error, services_directory};
+use berth_services::endpoints::{EndpointOwners, endpoints_by_service};
+use berth_services::follow::{Debounce, DirectoryWatcher, KeyValueMap};
 
 /// Debounce for service changes, so that replacing an instance (a removal and an addition) runs the command only once.
 const DEBOUNCE: Debounce = Debounce {

@@ -15,10 +15,10 @@ use crate::args::{LookupArgs, PortFilter};
 use crate::exit::{self, Failure, Outcome};
 use crate::format::OutputTemplate;
 use crate::terminal::{StopSignals, print, print_diagnostic};
-use berth_discovery::announce::{key_segment_error, parse_endpoint_key, services_directory};
-use berth_discovery::endpoints;
-use berth_discovery::error_codes::KEY_NOT_FOUND;
-use berth_discovery::follow::{Debounce, DirectoryWatcher, KeyValueMap, StoreBackoff};
+use berth_services::announce::{key_segment_error, parse_endpoint_key, services_directory};
+use berth_services::endpoints;
+use berth_services::error_codes::KEY_NOT_FOUND;
+use berth_services::follow::{Debounce, DirectoryWatcher, KeyValueMap, StoreBackoff};
 
 /// Disables debouncing, so that every change to the endpoint list is printed.
 const NO_DEBOUNCE: Debounce = Debounce {

@@ -9,7 +9,7 @@ use super::{CliStyle, StoreSession};
 use crate::args::WatchArgs;
 use crate::exit::{Failure, Outcome};
 use crate::terminal::{StopSignals, eprint_line, print_diagnostic, print_line};
-use berth_discovery::follow::{EventOrGap, ResumableWatch, StoreBackoff};
+use berth_services::follow::{EventOrGap, ResumableWatch, StoreBackoff};
 
 /// Maximum number of concurrent `exec-watch` commands. At the limit the watch waits for the oldest, then
 /// catches up as far as the store's event history allows.
@@ -167,7 +167,7 @@ async fn wait_for_free_slot(running: &mut Vec<Child>) -> Result<(), Failure> {
     *running = still;
     if running.len() >= MAX_CONCURRENT_COMMANDS {
         let mut oldest = running.remove(0);
-        berth_tasks::spawn_blocking(move || oldest.wait()).await??;
+        berth_futures::spawn_blocking(move || oldest.wait()).await??;
     }
     Ok(())
 }

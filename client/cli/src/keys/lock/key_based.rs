@@ -11,8 +11,8 @@ use crate::exit::{self, Failure};
 use crate::keys::store_module::STORE_UNREACHABLE_STATUS;
 use crate::lease::{Lease, RenewalResult};
 use crate::terminal::print_diagnostic;
-use berth_discovery::error_codes::KEY_NOT_FOUND;
-use berth_discovery::follow::StoreBackoff;
+use berth_services::error_codes::KEY_NOT_FOUND;
+use berth_services::follow::StoreBackoff;
 
 /// A client that waits for a lock by creating an in-order key in the lock's directory.
 pub(super) struct KeyBasedLockQueue<'a> {

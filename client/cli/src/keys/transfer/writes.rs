@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::time::Instant;
 
-use berth_discovery::error_codes::{KEY_EXISTS, KEY_NOT_FOUND};
 use berth_sdk::{Failures, KeysCall, Method, SdkError, key_path};
+use berth_services::error_codes::{KEY_EXISTS, KEY_NOT_FOUND};
 use berth_wire::etcd::ErrorBody;
 
 use super::{ExportLine, LineImportResult, error_code};

@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use anyhow::anyhow;
-use berth_discovery::follow::StoreBackoff;
 use berth_etcd3::ResponseHeader;
 use berth_etcd3::kv::RangeRequest;
 use berth_etcd3::watch::{Event, EventType, WatchCreateRequest, WatchRequest, WatchResponse};
 use berth_sdk::{V3Error, V3Stream};
+use berth_services::follow::StoreBackoff;
 use tokio::time::timeout;
 
 use super::format::{display_key, parse_key, print_key};

@@ -69,7 +69,7 @@ impl Ssh {
             .stdout(socket)
             .stderr(stderr)
             .spawn()?;
-        let messages = berth_tasks::spawn(async move {
+        let messages = berth_futures::spawn(async move {
             let mut buffer = [0; 1024];
             while let Ok(count @ 1..) = errors.read(&mut buffer).await {
                 drop(io::stderr().write_all(&buffer[..count]));

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
-use berth_tasks::boxed;
+use berth_futures::boxed;
 use tokio::io::{AsyncWriteExt as _, copy, sink, split};
 use tokio::sync::Mutex;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
@@ -69,8 +69,8 @@ pub(super) async fn serve(
 /// Fails if the link is lost. If only the daemon restarts, further sessions log in by themselves.
 async fn keep_open(login: Login) -> anyhow::Result<()> {
     let (mut reader, mut writer) = split(login.socket);
-    berth_tasks::spawn(async move { copy(&mut reader, &mut sink()).await });
-    berth_tasks::spawn(async move {
+    berth_futures::spawn(async move { copy(&mut reader, &mut sink()).await });
+    berth_futures::spawn(async move {
         while writer.write_all(OFFER).await.is_ok() {
             sleep(PING_INTERVAL).await;
         }
@@ -102,7 +102,7 @@ impl Pool {
             }
             let login = self.settings.log_in(Some(ControlDirectory::create()?)).await?;
             self.add_slots(&login);
-            berth_tasks::spawn(keep_open(login));
+            berth_futures::spawn(keep_open(login));
         }
     }
 

@@ -4,11 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Serialize;
 
-use berth_discovery::announce::{self, CHANGE_LOG_SUBDIR, STATE_HEALTHY};
-use berth_discovery::endpoints::{
+use berth_services::announce::{self, CHANGE_LOG_SUBDIR, STATE_HEALTHY};
+use berth_services::endpoints::{
     EndpointOwners, Instance, ServiceEndpoint, endpoints_by_service, parse_instance_documents, sanitize,
 };
-use berth_discovery::follow::{DirectorySnapshot, KeyValueMap};
+use berth_services::follow::{DirectorySnapshot, KeyValueMap};
 
 /// A service instance that has disappeared.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use berth_discovery::announce::{KeysAtShutdown, services_directory};
-use berth_discovery::error_codes::KEY_NOT_FOUND;
 use berth_sdk::{DeleteOptions, EtcdClient, SetOptions};
+use berth_services::announce::{KeysAtShutdown, services_directory};
+use berth_services::error_codes::KEY_NOT_FOUND;
 use berth_wire::access::{KEYS_ADDRESS, KEYS_HOST, KEYS_PORT, KEYS_URL, MAX_TTL_SECONDS};
 use berth_wire::maps::CollectMap as _;
 use berth_wire::registration::Registrations;

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
 
-use berth_tasks::boxed;
+use berth_futures::boxed;
 use berth_wire::registration::{InstanceState, RegisteredPort, Registration, Registrations};
 use tokio::sync::watch;
 use tokio::task::JoinSet;

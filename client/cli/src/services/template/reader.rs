@@ -6,7 +6,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use berth_sdk::{EtcdClient, SdkError};
 use tokio::runtime::Handle;
 
-use berth_discovery::follow::{KeyValueMap, list};
+use berth_services::follow::{KeyValueMap, list};
 
 /// Reads keys during a template render, on a blocking thread.
 #[derive(Debug)]

@@ -8,8 +8,8 @@ use gotmpl::{FuncMap, TemplateError, Value};
 use super::reader::StoreReader;
 use super::values::{Arguments, register_function, string_value};
 use crate::args::parse_port_filter;
-use berth_discovery::announce::key_segment_error;
-use berth_discovery::endpoints::{self, EndpointOwners, INSTANCES_DIR, Instance, Reading, ServiceEndpoint};
+use berth_services::announce::key_segment_error;
+use berth_services::endpoints::{self, EndpointOwners, INSTANCES_DIR, Instance, Reading, ServiceEndpoint};
 use berth_wire::maps::CollectMap as _;
 
 /// Fields of an endpoint record. Lower-case names follow `berth lookup`, capitalized ones consul-template.

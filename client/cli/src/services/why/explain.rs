@@ -10,12 +10,12 @@ use serde::Serialize;
 use super::engine::ContainerLookup;
 use super::services::{Catalog, published_ports};
 use crate::terminal::report_line;
-use berth_discovery::announce::{
+use berth_services::announce::{
     ChangeLogEntry, InstanceDocument, STATE_HEALTHY, STATE_IGNORED, key_segment_error, parse_endpoint_key,
     why_unreachable,
 };
-use berth_discovery::catalog::qualified_name;
-use berth_discovery::reachability::{Reachability, unreachable_message};
+use berth_services::catalog::qualified_name;
+use berth_services::reachability::{Reachability, unreachable_message};
 
 /// Maximum number of recent registration changes that `berth why` prints.
 const MAX_SHOWN_CHANGES: usize = 10;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use berth_discovery::announce::{InstanceDocument, STATE_HEALTHY};
+use berth_services::announce::{InstanceDocument, STATE_HEALTHY};
 use berth_wire::network::{HostReport, NetworkReport, PathReport};
 use tokio::time::timeout;
 

@@ -5,8 +5,8 @@ use std::io::ErrorKind;
 use std::net::SocketAddrV4;
 use std::time::Duration;
 
-use berth_discovery::announce::{InstanceDocument, STATE_HEALTHY};
-use berth_discovery::reachability::{Reachability, bridge_reachability, own_network_namespace_id};
+use berth_services::announce::{InstanceDocument, STATE_HEALTHY};
+use berth_services::reachability::{Reachability, bridge_reachability, own_network_namespace_id};
 use berth_wire::network::Cidr;
 use tokio::net::TcpStream;
 use tokio::task::JoinSet;

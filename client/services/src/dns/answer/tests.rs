@@ -129,7 +129,7 @@ fn query_and_parse_response(cache: &SharedServiceCache, question: &[u8], is_tcp:
     let bytes = match query_as(Who::Host, cache, question, is_tcp) {
         QueryOutcome::Answer(bytes) => bytes,
         QueryOutcome::Forward => {
-            berth_dns::error_response(question, ResponseCode::Refused).expect("a REFUSED response")
+            berth_dns_protocol::error_response(question, ResponseCode::Refused).expect("a REFUSED response")
         }
         QueryOutcome::ResolveHosts(_) | QueryOutcome::Ignore => panic!("no answer"),
     };

@@ -9,8 +9,8 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::{Duration, UNIX_EPOCH};
 
+use berth_futures::boxed;
 use berth_scheduler::{Container, Image, Request};
-use berth_tasks::boxed;
 use http::StatusCode;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
@@ -140,7 +140,8 @@ pub(super) async fn fetch_from(
     Ok(())
 }
 
-/// Fetches the image of a container that may move here. A failure is reported to the scheduler, which then chooses another host.
+/// Fetches the image of a container that may move here. A failure is reported to the scheduler, which then chooses
+/// another host.
 pub(super) async fn prefetch(agent: &AgentState, image: &Image, container: &Container) {
     let started = Instant::now();
     let Err(error) = fetch(agent, image, container).await else {

@@ -97,7 +97,7 @@ pub(crate) async fn run(agent: Arc<AgentState>) {
         if let Some((current, known, is_restored)) = agent.store.wait_for_cached_state(Duration::MAX, change).await {
             let dir = agent.identity.dir.clone();
             if matches!(
-                berth_tasks::spawn_blocking(move || known.save(&dir, is_restored)).await,
+                berth_futures::spawn_blocking(move || known.save(&dir, is_restored)).await,
                 Ok(true)
             ) {
                 saved = Some(current);

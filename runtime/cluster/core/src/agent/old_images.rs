@@ -48,7 +48,7 @@ impl ImageRecord {
     async fn write(self, agent: &AgentState, id: &str) {
         let (dir, file) = (agent.identity.dir.subdir(RECORDS_DIR), id.to_owned());
         let write = move || dir.write(&file, &serde_json::to_string(&self).unwrap_or_default());
-        if let Ok(Err(error)) = berth_tasks::spawn_blocking(write).await {
+        if let Ok(Err(error)) = berth_futures::spawn_blocking(write).await {
             tracing::debug!(image = id, reason = %error, "cannot save the image record");
         }
     }

@@ -3,12 +3,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use berth_discovery::follow::index_from_not_found_error;
+use berth_futures::boxed;
 use berth_scheduler::Feature;
 use berth_scheduler::services::keys;
 use berth_scheduler::services::ownership::{Owned, is_log_owned};
 use berth_sdk::KeysCall;
-use berth_tasks::boxed;
+use berth_services::follow::index_from_not_found_error;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 

@@ -5,11 +5,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use berth_discovery::announce::FencingConditions;
 use berth_scheduler::{
     Container, Placement, Request, State, UploadedArchive, failover_dependencies_on, is_superseded,
     pinned_containers_on, placement_precondition,
 };
+use berth_services::announce::FencingConditions;
 use berth_wire::maps::CollectMap as _;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
@@ -204,7 +204,7 @@ impl ContainerRecords {
         work: impl FnOnce(ClusterDir) -> Result<(), ClusterError> + Send + 'static,
     ) -> Result<(), ClusterError> {
         let dir = self.dir.clone();
-        let done = berth_tasks::spawn_blocking(move || work(dir)).await;
+        let done = berth_futures::spawn_blocking(move || work(dir)).await;
         done.map_err(|error| ClusterError::internal("writing a record", &error))?
     }
 

@@ -22,7 +22,7 @@ pub(super) fn forget_if_removed(agent: &Arc<AgentState>, event: &EventMessage) {
         return;
     }
     let (agent, name) = (Arc::clone(agent), event.actor.id.clone());
-    berth_tasks::spawn(async move {
+    berth_futures::spawn(async move {
         let _guard = RECORD_LOCK.lock().await;
         for _ in 0..MAX_ATTEMPTS {
             let Some(transaction) = forget_removed_volume(&agent.store.snapshot(), &agent.identity.id, &name) else {

@@ -280,5 +280,5 @@ pub(crate) async fn abandon_moves(engine: Arc<dyn LocalEngine>) {
 pub(crate) async fn run_blocking<T: Send + 'static>(
     work: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> io::Result<T> {
-    berth_tasks::spawn_blocking(work).await?
+    berth_futures::spawn_blocking(work).await?
 }

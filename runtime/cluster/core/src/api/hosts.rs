@@ -3,9 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use berth_discovery::announce::LEASE_HEARTBEAT_INTERVAL;
 use berth_scheduler::keys;
 use berth_sdk::GetOptions;
+use berth_services::announce::LEASE_HEARTBEAT_INTERVAL;
 use berth_wire::cluster::{HostDetails, HostRow};
 use tokio::task::JoinSet;
 use tokio::time::timeout;

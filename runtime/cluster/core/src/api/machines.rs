@@ -2,9 +2,9 @@
 
 use axum::body::Bytes;
 use axum::extract::Path;
-use berth_discovery::error_codes::KEY_EXISTS;
 use berth_scheduler::keys;
 use berth_sdk::{DeleteOptions, GetOptions, SdkError, SetOptions};
+use berth_services::error_codes::KEY_EXISTS;
 use berth_wire::cluster::{DIRECTORY, Machine};
 
 use super::{ApiResult, InCluster, json_response, parse};

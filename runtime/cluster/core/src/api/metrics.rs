@@ -65,7 +65,7 @@ impl Cluster {
                 .keep_alive(false)
                 .max_buf_size(MAX_HEADER_BYTES)
                 .serve_connection(TokioIo::new(stream), TowerToHyperService::new(router.clone()));
-            open.push_back(berth_tasks::spawn(timeout(CONNECTION_TIMEOUT, connection)).abort_handle());
+            open.push_back(berth_futures::spawn(timeout(CONNECTION_TIMEOUT, connection)).abort_handle());
         }
     }
 

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use axum::body::Bytes;
 use axum::extract::{Path, Query, State};
+use berth_futures::boxed;
 use berth_scheduler::report::{
     explain_placements, explain_rejection, explain_service, explain_slots, skipped_by_rebalance,
 };
@@ -12,7 +13,6 @@ use berth_scheduler::services::rebalance::{order_move, propose_moves};
 use berth_scheduler::volumes::commands::check_drainable;
 use berth_scheduler::{StoredHostSettings, keys, propose_rebalance, submit_move_order};
 use berth_sdk::{GetOptions, SetOptions};
-use berth_tasks::boxed;
 use berth_wire::cluster::{Availability, HostRow, MoveRow, Strategy};
 use berth_wire::operations::RebalancePlan;
 use berth_wire::reasons::Failover;

@@ -14,11 +14,11 @@ use axum::body::{Body, Bytes};
 use axum::extract::{Path, Query};
 use axum::response::{IntoResponse as _, Response};
 use axum::routing::get;
+use berth_futures::boxed;
 use berth_scheduler::State;
 use berth_scheduler::report::docker::find_task;
 use berth_scheduler::services::{Desired, TaskRef, TaskState};
 use berth_sdk::log_merge::LogMerge;
-use berth_tasks::boxed;
 use berth_wire::clock;
 use berth_wire::docker::Stream;
 use http::header;
@@ -150,7 +150,7 @@ fn respond(joined: &JoinedHost, subject: Subject, query: &LogQuery, is_raw: bool
         connecting: Semaphore::new(MAX_CONNECTING),
         output,
     };
-    berth_tasks::spawn(merge_logs(Arc::new(session), subject, query.tail.parse().ok()));
+    berth_futures::spawn(merge_logs(Arc::new(session), subject, query.tail.parse().ok()));
     let content_type = if is_raw {
         "application/vnd.docker.raw-stream"
     } else {

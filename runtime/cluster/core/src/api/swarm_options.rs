@@ -3,8 +3,8 @@
 
 use std::time::Duration;
 
-use berth_discovery::announce::LEASE_HEARTBEAT_INTERVAL;
 use berth_scheduler::network::RANGE_PREFIX_LENGTHS;
+use berth_services::announce::LEASE_HEARTBEAT_INTERVAL;
 use berth_wire::cluster::Availability;
 use berth_wire::docker::nullable;
 use berth_wire::network::{Cidr, NEW_CLUSTER_MODE, NetworkSetting};

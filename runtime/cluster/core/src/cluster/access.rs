@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use berth_access::StoreConnector;
 use berth_access_port::{AccessPort, Admission};
-use berth_discovery::follow::index_from_not_found_error;
 use berth_sdk::KeysCall;
+use berth_services::follow::index_from_not_found_error;
 use berth_wire::access::Person;
 use berth_wire::grants::{self, DOCKER_PORT, KEYS_PORT};
 use berth_wire::maps::CollectMap as _;
@@ -143,7 +143,7 @@ impl Ports {
         } else {
             let connector = Arc::clone(&self.connector);
             // Only gRPC clients offer nothing but HTTP/2.
-            berth_tasks::spawn(port.serve(&["http/1.1", "h2"], move |client| {
+            berth_futures::spawn(port.serve(&["http/1.1", "h2"], move |client| {
                 let connector = Arc::clone(&connector);
                 Box::pin(async move { connector.connect(client).await })
             }));

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use berth_discovery::error_codes::{COMPARE_FAILED, KEY_EXISTS, KEY_NOT_FOUND};
 use berth_sdk::{DeleteOptions, GetOptions, SetOptions};
+use berth_services::error_codes::{COMPARE_FAILED, KEY_EXISTS, KEY_NOT_FOUND};
 use berth_wire::cluster::{DIRECTORY, HOSTS_KEY, JoinRequest, SOCKET};
 use berth_wire::message::shell_word;
 use berth_wire::network::NetworkSetting;

@@ -70,7 +70,7 @@ async fn read_cluster(
         async move {
             let mut remote = transport.dial(&member, PeerService::Store).await?;
             let (near, mut far) = UnixStream::pair()?;
-            berth_tasks::spawn(async move { copy_bidirectional(&mut far, &mut remote).await });
+            berth_futures::spawn(async move { copy_bidirectional(&mut far, &mut remote).await });
             Ok(near)
         }
     };

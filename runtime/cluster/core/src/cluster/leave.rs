@@ -4,7 +4,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use berth_discovery::key_count::KeyCount;
 use berth_scheduler::keys::document_key as key;
 use berth_scheduler::services::binds::before_host_removal;
 use berth_scheduler::services::constraints::stranded_services;
@@ -13,6 +12,7 @@ use berth_scheduler::volumes::orders::{
 };
 use berth_scheduler::{Container, State};
 use berth_sdk::{EtcdClient, SdkError};
+use berth_services::key_count::KeyCount;
 use berth_wire::cluster::{DIRECTORY, HostDocument};
 use berth_wire::message::shell_word;
 use berth_wire::transaction::{DeleteWrite, Transaction, Write};

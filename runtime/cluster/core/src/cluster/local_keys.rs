@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use berth_discovery::announce::{CHANGE_LOG_SUBDIR, INSTANCES_SUBDIR, JSON_SUBDIR};
-use berth_discovery::error_codes::KEY_NOT_FOUND;
 use berth_etcd3::kv::{
     Compare, CompareTarget, KeyValue, PutRequest, RangeRequest, RangeResponse, TxnRequest, TxnResponse,
 };
 use berth_sdk::{EtcdClient, GetOptions, SdkError, SetOptions, V3Error};
+use berth_services::announce::{CHANGE_LOG_SUBDIR, INSTANCES_SUBDIR, JSON_SUBDIR};
+use berth_services::error_codes::KEY_NOT_FOUND;
 use berth_wire::access::{RESERVED_DIRECTORY, is_within};
 use berth_wire::cluster::JoinRequest;
 use berth_wire::etcd::Node;

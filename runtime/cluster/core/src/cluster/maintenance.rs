@@ -67,7 +67,7 @@ pub(super) async fn run(cluster: Weak<Cluster>, joined: Arc<JoinedHost>) {
         let Some(cluster) = cluster.upgrade() else { return };
         if is_cloned_host(&joined).await {
             // Run `restart_as_cloned_host` in its own task, because it aborts this maintenance task.
-            berth_tasks::spawn(cluster.restart_as_cloned_host(joined.identity.local_config()));
+            berth_futures::spawn(cluster.restart_as_cloned_host(joined.identity.local_config()));
             return;
         }
         let logged = std::mem::replace(&mut conflicts, store_flags::conflicts(&joined.store.snapshot()));

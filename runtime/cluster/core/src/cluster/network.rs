@@ -4,7 +4,7 @@ use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use berth_discovery::announce::LEASE_HEARTBEAT_INTERVAL;
+use berth_services::announce::LEASE_HEARTBEAT_INTERVAL;
 use berth_wire::data::Standing;
 use berth_wire::docker::NetworkCreate;
 use berth_wire::network::{

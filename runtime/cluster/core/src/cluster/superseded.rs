@@ -6,7 +6,7 @@
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use berth_discovery::announce::LEASE_HEARTBEAT_INTERVAL;
+use berth_services::announce::LEASE_HEARTBEAT_INTERVAL;
 use berth_wire::cluster::HostDocument;
 use tokio::task::JoinSet;
 use tokio::time::sleep;

@@ -103,7 +103,7 @@ impl Handler for RunningProxy {
 
     fn report(&self) -> io::Result<Vec<u8>> {
         let (_context, proxy) = (self.runtime.enter(), self.proxy.clone());
-        let on_worker = berth_tasks::spawn(async move {
+        let on_worker = berth_futures::spawn(async move {
             tokio::time::sleep(DRIVER_TICK).await;
             proxy.report()
         });

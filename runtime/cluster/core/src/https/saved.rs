@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use berth_tasks::spawn_blocking;
+use berth_futures::spawn_blocking;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::sync::watch;

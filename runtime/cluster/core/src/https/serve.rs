@@ -4,9 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use berth_exec::https::HttpsConfig;
+use berth_futures::spawn_blocking;
 use berth_https::Table;
 use berth_scheduler::services::https::{ProxyStatus, publish_proxy};
-use berth_tasks::spawn_blocking;
 use tokio::sync::Mutex;
 use tokio::time::sleep;
 

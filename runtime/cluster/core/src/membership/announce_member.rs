@@ -5,7 +5,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use berth_tasks::boxed;
+use berth_futures::boxed;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 

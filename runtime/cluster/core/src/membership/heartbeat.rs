@@ -3,12 +3,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use berth_discovery::announce::LEASE_HEARTBEAT_INTERVAL;
-use berth_discovery::error_codes::{COMPARE_FAILED, KEY_NOT_FOUND};
-use berth_discovery::follow::{IDLE_CONNECTION_TIMEOUT, time_until_aligned_tick};
 use berth_scheduler::LEASE_DAEMON_STOPPED;
 use berth_scheduler::keys::document_key as key;
 use berth_sdk::{EtcdClient, SetOptions};
+use berth_services::announce::LEASE_HEARTBEAT_INTERVAL;
+use berth_services::error_codes::{COMPARE_FAILED, KEY_NOT_FOUND};
+use berth_services::follow::{IDLE_CONNECTION_TIMEOUT, time_until_aligned_tick};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 

@@ -8,10 +8,10 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use berth_discovery::follow::time_until_aligned_tick;
 use berth_scheduler::keys::document_key as key;
 use berth_scheduler::{HostMonitoring, StoredStatus, budget};
 use berth_sdk::{EtcdClient, SdkError, SetOptions};
+use berth_services::follow::time_until_aligned_tick;
 use berth_wire::cluster::HostStatus;
 use tokio::time::{Instant, sleep, timeout};
 

@@ -101,7 +101,7 @@ impl PeerServer {
                 Ok((stream, caller)) => {
                     let (server, permits, probation) =
                         (Arc::clone(&self), Arc::clone(&permits), unidentified.admit(caller.ip()));
-                    berth_tasks::spawn(async move {
+                    berth_futures::spawn(async move {
                         if let Err(error) = server.serve_connection(stream, probation, &permits).await {
                             tracing::debug!(%caller, %error, "peer connection failed");
                         }
@@ -393,7 +393,7 @@ impl PeerServer {
             (ROTATE_PATH, Some((host, true))) if self.store.has_host(host).await? => {
                 let (rotation, step) = (Arc::clone(&self.rotation), read_json(request).await?);
                 // Run the CA rotation step in its own task, so that a client disconnect does not cancel it.
-                let applied = berth_tasks::spawn(async move { rotation.apply(&step).await }).await;
+                let applied = berth_futures::spawn(async move { rotation.apply(&step).await }).await;
                 encode_json(&applied.map_err(|error| ClusterError::internal("rotating the CA", &error))??)
             }
             (MEMBERSHIP_PATH, Some((host, _))) => encode_json(&self.store.has_host(host).await?),

@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use berth_discovery::follow::index_from_not_found_error;
 use berth_scheduler::keys;
 use berth_sdk::KeysCall;
+use berth_services::follow::index_from_not_found_error;
 use berth_wire::cluster::HostDocument;
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;

@@ -9,8 +9,8 @@ use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use berth_access::StoreConnector;
-use berth_discovery::announce::Fencing;
 use berth_sdk::EtcdClient;
+use berth_services::announce::Fencing;
 use berth_wire::cluster::HostDocument;
 use berth_wire::transaction::Write;
 use tokio::net::UnixListener;

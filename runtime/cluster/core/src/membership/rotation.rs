@@ -95,7 +95,7 @@ impl Rotation {
         };
         match self.store.writer.get(&keys::ca_rotation(), quorum).await {
             Ok(response) if response.event.node.value.as_ref() == Some(&step.authority.certificate) => Ok(()),
-            Err(error) if error.store_code() != Some(berth_discovery::error_codes::KEY_NOT_FOUND) => {
+            Err(error) if error.store_code() != Some(berth_services::error_codes::KEY_NOT_FOUND) => {
                 Err(ClusterError::unavailable(error.chain()))
             }
             Ok(_) | Err(_) => Err(ClusterError::Conflict(

@@ -5,8 +5,8 @@ use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use berth_discovery::network::set_reach;
 use berth_scheduler::network::Attachments;
+use berth_services::network::set_reach;
 use berth_wire::network::{ClaimRequest, EngineNetwork, HostNetwork, LocalAttachment};
 use tokio::sync::{Mutex, watch};
 use tokio::time::{Instant, timeout};
@@ -94,7 +94,7 @@ impl LocalNetwork {
     pub(super) async fn apply(&self, network: Option<Arc<HostNetwork>>) -> Result<(), ClusterError> {
         let engine = self.wait_for_engine(super::APPLY_TIMEOUT).await?;
         let guard = Arc::clone(&self.apply_lock).lock_owned().await;
-        let task = berth_tasks::spawn(async move {
+        let task = berth_futures::spawn(async move {
             let _guard = guard;
             engine.apply(network).await
         });

@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
-use berth_discovery::remote_machines::behind_default_route;
+use berth_futures::spawn_blocking;
 use berth_scheduler::{Feature, State};
-use berth_tasks::spawn_blocking;
+use berth_services::remote_machines::behind_default_route;
 use berth_wire::cluster::HostDocument;
 use berth_wire::message::shell_word;
 use berth_wire::network::{Cidr, HostReport, LocalStatus, Mode, NetworkReport, parse_port_key};
@@ -142,7 +142,8 @@ fn observe_host(state: &State, host: &HostDocument, responses: &LocalReports) ->
     report
 }
 
-/// The running containers that a removed host has brought back, and whose overlay addresses belong to their replacements.
+/// The running containers that a removed host has brought back, and whose overlay addresses belong to their
+/// replacements.
 fn describe_old_copies(state: &State, host: &HostDocument) -> impl Iterator<Item = String> {
     let copies = state.containers_listed_on(&host.id).filter(|container| {
         let mut endpoints = container.network_settings.networks.values();

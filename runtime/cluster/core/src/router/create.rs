@@ -5,11 +5,11 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use berth_futures::boxed;
 use berth_scheduler::report::leftovers::failover_warning;
 use berth_scheduler::{
     Feature, LocalResource, Request, budget, container_id_from, submit_create_request, withdraw_request,
 };
-use berth_tasks::boxed;
 use berth_wire::docker::CreateRequest;
 use berth_wire::https::HTTPS_LABEL;
 use http::StatusCode;
@@ -184,7 +184,7 @@ impl Router {
         // The store may still commit the create request after the client gets this error, so watch for it in
         // the background and cancel it.
         let (store, id) = (Arc::clone(&self.store), id.to_owned());
-        berth_tasks::spawn(async move {
+        berth_futures::spawn(async move {
             if store
                 .wait_for_cached_state(CREATE_TIMEOUT, |view| view.containers.contains_key(&id).then_some(()))
                 .await

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, UNIX_EPOCH};
 
-use berth_tasks::boxed;
+use berth_futures::boxed;
 use berth_wire::cluster::HostDocument;
 use bytes::Bytes;
 use http::{Request, header};

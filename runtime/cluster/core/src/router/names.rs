@@ -4,9 +4,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use berth_discovery::error_codes::KEY_EXISTS;
 use berth_scheduler::keys;
 use berth_sdk::{DeleteOptions, SetOptions};
+use berth_services::error_codes::KEY_EXISTS;
 use berth_wire::docker::ContainerInspect;
 use http::Method;
 use serde_json::Value;

@@ -3,9 +3,9 @@
 
 use std::sync::Arc;
 
-use berth_discovery::announce::services_directory;
 use berth_scheduler::{Image, LocalResource, Request, ResourceLocation, meets_constraints};
 use berth_sdk::GetOptions;
+use berth_services::announce::services_directory;
 use berth_wire::cluster::{Inventory, host_prefix};
 use berth_wire::docker::{CreateRequest, HostConfig, NetworkCreate, NetworkResource, VolumeKind};
 use berth_wire::forecast::PlainDeploy;

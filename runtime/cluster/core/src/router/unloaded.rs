@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use berth_tasks::boxed;
+use berth_futures::boxed;
 use http::StatusCode;
 
 use super::request_head::RequestHead;

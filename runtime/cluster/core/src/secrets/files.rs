@@ -116,7 +116,7 @@ impl TaskFiles {
             return Err(io::Error::other(format!("invalid task ID {task:?}")));
         }
         let (root, directory, lock) = (self.root.clone(), self.root.join(task), Arc::clone(&self.lock));
-        let changed = berth_tasks::spawn_blocking(move || {
+        let changed = berth_futures::spawn_blocking(move || {
             let _guard = lock.lock().unwrap_or_else(PoisonError::into_inner);
             action(&root, &directory)
         });

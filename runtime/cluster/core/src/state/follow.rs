@@ -4,9 +4,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use berth_discovery::follow::{Batch, FeedEnd, FeedRequest, Position};
+use berth_futures::spawn_blocking;
 use berth_sdk::{EtcdClient, Failures, SdkError};
-use berth_tasks::spawn_blocking;
+use berth_services::follow::{Batch, FeedEnd, FeedRequest, Position};
 use berth_wire::cluster::DIRECTORY;
 use berth_wire::etcd::Node;
 use tokio::sync::watch;

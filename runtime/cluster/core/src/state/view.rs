@@ -5,9 +5,9 @@ use std::ops::Deref;
 use std::sync::Arc;
 use std::time::Duration;
 
-use berth_discovery::follow::{Batch, index_from_not_found_error};
 use berth_scheduler::{State, keys};
 use berth_sdk::{EtcdClient, Failures, KeysCall, SdkError};
+use berth_services::follow::{Batch, index_from_not_found_error};
 use berth_wire::cluster::{DIRECTORY, HostDocument, HostRow};
 use berth_wire::etcd::Node;
 use berth_wire::transaction::{Condition, Transaction, TransactionAnswer, Write};

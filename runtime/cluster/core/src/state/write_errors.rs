@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use berth_discovery::error_codes::{COMPARE_FAILED, KEY_EXISTS, KEY_NOT_FOUND};
 use berth_scheduler::State;
 use berth_sdk::SdkError;
+use berth_services::error_codes::{COMPARE_FAILED, KEY_EXISTS, KEY_NOT_FOUND};
 use berth_wire::cluster::DIRECTORY;
 use tokio::sync::watch;
 use tokio::time::Instant;

@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use berth_tasks::boxed;
+use berth_futures::boxed;
 use berth_wire::cluster::HostDocument;
 use bytes::Bytes;
 use http::Method;

@@ -140,7 +140,7 @@ where
 {
     let handshake = http1::handshake(TokioIo::new(stream)).await;
     let (sender, connection) = handshake.map_err(io::Error::other)?;
-    berth_tasks::spawn(async move {
+    berth_futures::spawn(async move {
         if let Err(error) = connection.await {
             tracing::trace!(%error, "engine connection failed");
         }

@@ -124,7 +124,7 @@ impl StoreConnector for RelayHandle {
     fn connect(&self, client: ClientInfo) -> Connecting<'_> {
         Box::pin(async move {
             let (ours, theirs) = UnixStream::pair()?;
-            berth_tasks::spawn(self.clone().forward(ours, client));
+            berth_futures::spawn(self.clone().forward(ours, client));
             Ok(theirs)
         })
     }

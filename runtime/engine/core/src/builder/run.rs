@@ -92,7 +92,7 @@ impl Drop for StepContainer {
             return;
         }
         let (engine, id, temp_image) = (self.engine.clone(), self.id.clone(), self.temp_image.clone());
-        berth_tasks::spawn(async move {
+        berth_futures::spawn(async move {
             if let Err(error) = engine
                 .containers()
                 .apply_lifecycle_operation(&id, FORCE_REMOVE_WITH_VOLUMES)

@@ -33,9 +33,9 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use berth_exec::{AttachStreams, ContainerExit, ExecError, Launcher, UserRemap};
+use berth_futures::{boxed, boxed_fn};
 use berth_images::ImageStore;
 use berth_plan::{HostFeatures, Network, PlanError, ResolveContext, Spec};
-use berth_tasks::{boxed, boxed_fn};
 use berth_wire::docker::{ContainerConfig, CreateRequest, HostConfig, ImageConfig};
 use tokio::runtime::Handle as Runtime;
 use tokio::sync::{mpsc, watch};

@@ -11,9 +11,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
-use berth_dns::{HostNameServers, ServiceNameResolver};
+use berth_dns_protocol::{HostNameServers, ServiceNameResolver};
 use berth_exec::DnsSockets;
-use berth_tasks::boxed;
+use berth_futures::boxed;
 use tokio::runtime::Handle as Runtime;
 use tokio::sync::watch;
 use tokio::task::AbortHandle;

@@ -6,8 +6,8 @@ use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use berth_access::{CallingContainer, KeysSocketServer, MaintenanceRequest, OwnPorts, SelfRegistrations};
+use berth_futures::boxed;
 use berth_plan::Network;
-use berth_tasks::boxed;
 use berth_wire::access::{KEYS_ADDRESS, KeyScope};
 use berth_wire::keys_labels::KEYS_LABEL;
 use tokio::runtime::Handle as Runtime;

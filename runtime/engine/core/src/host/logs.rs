@@ -105,7 +105,7 @@ fn stream_log_from<T: From<Batch> + Send + 'static>(
     run: watch::Receiver<RunState>,
 ) -> mpsc::Receiver<io::Result<T>> {
     let (sender, receiver) = mpsc::channel(MAX_QUEUED_BATCHES);
-    berth_tasks::spawn(async move {
+    berth_futures::spawn(async move {
         if let Err(error) = stream_log_batches(start, path, options, run, &sender).await {
             // Ignore a failed send: the client has disconnected.
             let _ = sender.send(Err(error)).await;
@@ -189,7 +189,7 @@ async fn wait_for_capacity<'a, T>(
 }
 
 async fn run_blocking<T: Send + 'static>(work: impl FnOnce() -> io::Result<T> + Send + 'static) -> io::Result<T> {
-    berth_tasks::spawn_blocking(work).await.map_err(io::Error::other)?
+    berth_futures::spawn_blocking(work).await.map_err(io::Error::other)?
 }
 
 /// Converts log records to client output in batches.

@@ -8,8 +8,8 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use berth_exec::RelaySocket;
+use berth_futures::boxed;
 use berth_relay::{Port, RelaySlots};
-use berth_tasks::boxed;
 use tokio::runtime::Handle as Runtime;
 use tokio::sync::watch;
 use tokio::task::{JoinHandle, JoinSet};

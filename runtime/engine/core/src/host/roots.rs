@@ -6,7 +6,7 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use berth_exec::RootfsMount;
-use berth_tasks::boxed;
+use berth_futures::boxed;
 use tokio::runtime::Handle as Runtime;
 
 /// Delay before closing exited containers' rootfs mounts. Each close syncs the disk, so in a batch only the
@@ -53,7 +53,7 @@ impl RootfsMounts {
         let shared = Arc::clone(&self.0);
         runtime.spawn(boxed(async move {
             tokio::time::sleep(CLOSE_DELAY).await;
-            berth_tasks::spawn_blocking(move || shared.close_exited());
+            berth_futures::spawn_blocking(move || shared.close_exited());
         }));
     }
 

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use berth_access::KeysSocketServer;
-use berth_dns::ServiceNameResolver;
+use berth_dns_protocol::ServiceNameResolver;
 use berth_plan::IdMap;
 use berth_registry::RegistryOptions;
 use berth_wire::address_pool::AddressPool;

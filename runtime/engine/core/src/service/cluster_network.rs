@@ -3,7 +3,7 @@
 use std::net::Ipv4Addr;
 use std::sync::{Arc, Weak};
 
-use berth_tasks::boxed;
+use berth_futures::boxed;
 use berth_wire::network::{EngineNetwork, HostNetwork, LocalStatus, NetworkFuture, NetworkRejection};
 
 use crate::host::actions::cluster_network::failure_message;

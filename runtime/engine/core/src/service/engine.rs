@@ -5,10 +5,10 @@ use std::sync::Arc;
 use std::thread::JoinHandle;
 
 use berth_exec::{AdoptedContainer, BridgeConfig, HostConfig, KeeperEvent, Launcher};
+use berth_futures::boxed;
 use berth_images::{ImageError, ImageStore, UnpackThrottle};
 use berth_plan::{HostFeatures, IdMap};
 use berth_registry::Registries;
-use berth_tasks::boxed;
 use berth_wire::network::EngineNetwork;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
@@ -102,7 +102,7 @@ impl Engine {
         let weak = inputs.downgrade();
         let runtime = tokio::runtime::Handle::current();
         let settings = config.clone();
-        let prepared = berth_tasks::spawn_blocking(move || {
+        let prepared = berth_futures::spawn_blocking(move || {
             let mut prepared = prepare_engine(&settings, runtime, weak)?;
             prepared.event_loop.sync_cluster_network(true);
             // Publish the registrations before anything subscribes: an initially empty list would remove the
@@ -120,8 +120,8 @@ impl Engine {
         prepared.actions.delete_leftover_volumes();
         prepared.actions.enable_layer_gc();
         prepared.actions.spawn_deadline_forwarder();
-        berth_tasks::spawn(force_remove_containers(handle.clone(), prepared.to_remove));
-        berth_tasks::spawn(boot::start_all(handle.clone(), prepared.due, prepared.actions.clone()));
+        berth_futures::spawn(force_remove_containers(handle.clone(), prepared.to_remove));
+        berth_futures::spawn(boot::start_all(handle.clone(), prepared.due, prepared.actions.clone()));
         let handle = EngineHandle::new(
             handle,
             prepared.actions,
@@ -129,7 +129,7 @@ impl Engine {
             (config.data_dir.into(), prepared.id.into()),
             Registries::new(config.registries),
         );
-        berth_tasks::spawn(remove_outdated_builtins(handle.clone()));
+        berth_futures::spawn(remove_outdated_builtins(handle.clone()));
         let mut background = JoinSet::new();
         background.spawn(boxed(handle.clone().expire_copies()));
         Ok(Self {
@@ -225,8 +225,8 @@ impl ClosedEngine {
         }
         let containers = handle.handle.list().await.unwrap_or_default();
         handle.handle.halt().await;
-        drop(berth_tasks::spawn_blocking(move || event_loop.join()).await);
-        let result = berth_tasks::spawn_blocking(move || handle.actions.shutdown(self.teardown, &containers)).await;
+        drop(berth_futures::spawn_blocking(move || event_loop.join()).await);
+        let result = berth_futures::spawn_blocking(move || handle.actions.shutdown(self.teardown, &containers)).await;
         result.map_err(|_| EngineError::Stopped)?.map_err(EngineError::Host)
     }
 }
@@ -271,7 +271,7 @@ async fn force_remove_containers(handle: Handle, ids: Vec<String>) {
 fn open_images(config: &EngineConfig, starts: &Arc<StartTracker>) -> Result<ImageStore, ImageError> {
     let pauses: Arc<dyn UnpackThrottle> = Arc::<StartTracker>::clone(starts);
     let images = ImageStore::open(&config.data_dir.join("images"))?.with_throttle(pauses);
-    let stub = berth_hooks::HOOKS.builtin_program.as_ref();
+    let stub = berth_test_hooks::HOOKS.builtin_program.as_ref();
     images.with_builtin(stub.unwrap_or(&config.executable), BUILTIN_IMAGE_NAME)
 }
 

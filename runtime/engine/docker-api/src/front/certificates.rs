@@ -52,7 +52,7 @@ pub(super) async fn send_changes(control: &ControlSocket, files: &TlsFiles) {
 /// Reads the files if they changed. A read error is returned once per change.
 async fn read_if_changed(files: &TlsFiles, last_stamps: &mut Vec<FileStamp>) -> Result<Option<TlsMaterial>, TlsError> {
     let (files, before) = (files.clone(), last_stamps.clone());
-    let task = berth_tasks::spawn_blocking(move || {
+    let task = berth_futures::spawn_blocking(move || {
         // Stat before reading, so that a concurrent change is detected on the next poll.
         let stamps = read_file_stamps(&files.paths());
         let read = (stamps != before).then(|| TlsMaterial::read(&files));

@@ -79,7 +79,7 @@ pub(super) async fn serve(control: Arc<ControlSocket>, api: Arc<Api>, ready: one
             continue;
         };
         let api = Arc::clone(&api);
-        berth_tasks::spawn(async move {
+        berth_futures::spawn(async move {
             if let Err(error) = handle_request(stream, api).await {
                 tracing::debug!(%error, "request aborted");
             }

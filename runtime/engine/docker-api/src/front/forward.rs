@@ -83,7 +83,7 @@ impl Forwarder {
             frames.send(&mut writer).await?;
             sent = Some(writer);
         } else {
-            upload.0 = Some(berth_tasks::spawn(send_body(frames, body, writer)));
+            upload.0 = Some(berth_futures::spawn(send_body(frames, body, writer)));
         }
         let Frame::Head(head) = frame::read(&mut reader).await? else {
             return Err(io::ErrorKind::InvalidData.into());
@@ -96,7 +96,7 @@ impl Forwarder {
                 (None, None) => return Err(io::ErrorKind::InvalidData.into()),
             };
             let drain_guard = self.drain_guard.clone();
-            berth_tasks::spawn(async move {
+            berth_futures::spawn(async move {
                 proxy_upgraded(on_upgrade, reader, writer).await;
                 drop(drain_guard);
             });
@@ -111,7 +111,7 @@ impl Forwarder {
             return reply.into_response(AnyBody::from(body));
         }
         let (sender, chunks) = mpsc::channel(CHUNK_QUEUE_CAPACITY);
-        berth_tasks::spawn(stream_response_body(reader, sender, hangup));
+        berth_futures::spawn(stream_response_body(reader, sender, hangup));
         let body = StreamingBody {
             chunks,
             length,

@@ -153,7 +153,7 @@ async fn serve_listeners(listeners: Listeners) -> Result<(), DaemonError> {
     let service = Arc::new(Forwarder::new(Arc::clone(&control), drain_guard));
     let (listener_tx, new_listeners) = mpsc::channel(1);
     let (access_port_tx, access_port) = watch::channel(None);
-    berth_tasks::spawn(handle_control_messages(control, stop, listener_tx, access_port_tx, tls));
+    berth_futures::spawn(handle_control_messages(control, stop, listener_tx, access_port_tx, tls));
     socket::serve((unix, new_listeners), tcp, access_port, service, stopped).await;
     // Let the engine's final output drain to attached clients.
     drop(timeout(DRAIN_TIMEOUT, drained.recv()).await);
@@ -195,7 +195,7 @@ async fn handle_control_messages(
                 }
             }
             Ok((message, descriptors)) if message == ACCESS_PORT_MESSAGE => {
-                berth_tasks::spawn(access_port::receive(descriptors, access_port_tx.clone()));
+                berth_futures::spawn(access_port::receive(descriptors, access_port_tx.clone()));
             }
             Ok((message, _)) if !message.is_empty() => {
                 tracing::debug!("unknown control message from the engine")

@@ -103,7 +103,7 @@ impl FrontProcess {
         lost: watch::Sender<bool>,
     ) {
         let stderr = self.child.stderr.take();
-        let stderr = stderr.map(|pipe| berth_tasks::spawn(stderr::forward(pipe.into())));
+        let stderr = stderr.map(|pipe| berth_futures::spawn(stderr::forward(pipe.into())));
         let stopped = async { drop(stop.wait_for(|stop| *stop).await) };
         let sending = async {
             if let Some(files) = &self.tls {
@@ -138,7 +138,7 @@ impl FrontProcess {
             }
         }
         drop(self.child.kill());
-        let ended = berth_tasks::spawn_blocking(move || self.child.wait()).await;
+        let ended = berth_futures::spawn_blocking(move || self.child.wait()).await;
         if let Ok(Ok(status)) = ended
             && !status.success()
         {

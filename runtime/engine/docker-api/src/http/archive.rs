@@ -60,7 +60,7 @@ pub(crate) async fn put(api: &Arc<Api>, id: &str, params: &Params, request: Requ
     let copy_uid_gid = params.flag("copyUIDGID");
     let path = path.to_owned();
     let reader = body::blocking_reader(request, files.stall_policy(&api.transfers));
-    let done = berth_tasks::spawn_blocking(move || {
+    let done = berth_futures::spawn_blocking(move || {
         let done = files.extract(&path, reader, keep_files, copy_uid_gid);
         drop(permit);
         done
@@ -130,7 +130,7 @@ pub(super) fn archive_response(
     work: impl FnOnce(&mut dyn Write) -> Result<(), berth_engine::Failure> + Send + 'static,
 ) -> Response<Body> {
     let (sender, chunks) = mpsc::channel(CHUNK_QUEUE_CAPACITY);
-    berth_tasks::spawn_blocking(move || {
+    berth_futures::spawn_blocking(move || {
         let failed = sender.clone();
         let sender = ChunkWriter::new(sender, idle_timeout);
         let mut writer = io::BufWriter::with_capacity(CHUNK_BYTES, sender);

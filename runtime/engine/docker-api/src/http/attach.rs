@@ -50,7 +50,7 @@ pub(super) fn attach_response(
     let Some(on_upgrade) = on_upgrade else {
         return with_raw_stream_type(Response::new(session.into_body(permit)));
     };
-    berth_tasks::spawn(async move {
+    berth_futures::spawn(async move {
         let socket = on_upgrade.client_socket();
         match on_upgrade.connection().await {
             // A client disconnect is not an error.

@@ -33,7 +33,7 @@ pub(super) async fn handle(api: &Api, name: &str, request: Request<Body>) -> Api
     if serde_json::to_vec(&new).is_ok_and(|bytes| bytes.len() > MAX_RECORD_BYTES) {
         return Err(Failure::BodyTooLong(MAX_RECORD_BYTES));
     }
-    let work = berth_tasks::spawn_blocking(move || match new {
+    let work = berth_futures::spawn_blocking(move || match new {
         Some(record) => store(&directory, &name, &record).map(|()| record),
         None => load(&directory.join(name)),
     });

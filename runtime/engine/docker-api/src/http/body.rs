@@ -57,7 +57,7 @@ pub(crate) async fn read_json<T: DeserializeOwned>(request: Request<Body>) -> Re
 pub(crate) fn blocking_reader(request: Request<Body>, idle_timeout: StallPolicy) -> ChunkReader {
     let (sender, chunks) = mpsc::channel(CHUNK_QUEUE_CAPACITY);
     let mut body = request.into_body();
-    berth_tasks::spawn(async move {
+    berth_futures::spawn(async move {
         loop {
             let frame = tokio::select! {
                 frame = idle_timeout.wait(body.frame()) => frame,

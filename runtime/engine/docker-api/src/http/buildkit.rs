@@ -97,7 +97,7 @@ where
     let permit = acquire_attach_permit(api)?;
     let upgrade = Upgrade::from_request(&mut request);
     let mut stop = api.stop.subscribe();
-    berth_tasks::spawn(async move {
+    berth_futures::spawn(async move {
         match upgrade.connection().await {
             Ok(connection) => tokio::select! {
                 () = work(connection) => {}

@@ -41,11 +41,11 @@ pub(super) async fn proxy(api: &Arc<Api>, mut request: Request<Body>) -> ApiResu
     let failed = |error: hyper::Error| Failure::ClusterSocket(chain(&error));
     let (mut sender, connection) = http1::handshake(TokioIo::new(socket)).await.map_err(failed)?;
     // The task ends with the response, which also receives its errors.
-    berth_tasks::spawn(connection.with_upgrades());
+    berth_futures::spawn(connection.with_upgrades());
     let mut response = sender.send_request(request).await.map_err(failed)?;
     if let Some((client, permit)) = upgrade.filter(|_| response.status() == StatusCode::SWITCHING_PROTOCOLS) {
         let cluster = hyper::upgrade::on(&mut response).await.map_err(failed)?;
-        berth_tasks::spawn(async move {
+        berth_futures::spawn(async move {
             if let Err(error) = proxy_upgraded(client, Box::new(TokioIo::new(cluster))).await {
                 tracing::debug!(%error, "an upgraded connection to the cluster ended");
             }

@@ -55,7 +55,7 @@ pub(crate) fn events(api: &Arc<Api>, params: &Params) -> ApiResult {
     let first = since.or(until.map(|_| 0)).unwrap_or(i64::MAX);
     history.retain(|event| event.time_nano >= first);
     let (sender, lines) = mpsc::channel(LINE_QUEUE_CAPACITY);
-    berth_tasks::spawn(async move {
+    berth_futures::spawn(async move {
         tokio::select! {
             () = stream_events(history, live_events, sleep_until_timestamp(until), &sender) => {}
             () = sender.closed() => {}

@@ -40,7 +40,7 @@ pub(crate) async fn start(api: &Arc<Api>, id: &str, mut request: Request<Body>) 
     let framing = if raw { Framing::Plain } else { Framing::Framed };
     let output = Output::new(api, &pending.handle().exec.container_id, framing);
     if let (Some(on_upgrade), false) = (on_upgrade, detach) {
-        berth_tasks::spawn(async move {
+        berth_futures::spawn(async move {
             let socket = on_upgrade.client_socket();
             // Send the response headers before starting the process: docker-py reads ahead and loses output
             // that arrives with them.
@@ -58,7 +58,7 @@ pub(crate) async fn start(api: &Arc<Api>, id: &str, mut request: Request<Body>) 
         return Ok(upgrade_response());
     }
     // Spawned so that a client disconnect does not cancel the launch.
-    let running = berth_tasks::spawn(launch(pending, live, output));
+    let running = berth_futures::spawn(launch(pending, live, output));
     let session = running.await.map_err(|_| Failure::Stopping)??;
     match (session, permit) {
         (Some(session), Some(permit)) => Ok(attach_response(session, None, permit)),

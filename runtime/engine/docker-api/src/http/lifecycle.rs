@@ -72,7 +72,7 @@ pub(crate) async fn restart(api: &Arc<Api>, id: &str, params: &Params) -> ApiRes
     let (api, reference) = (Arc::clone(api), id.to_owned());
     let id = api.engine.containers().find(id).await?.container.id.clone();
     // The engine goes on if the client disconnects, and the cluster must still learn when it has finished.
-    let restart = berth_tasks::spawn(async move {
+    let restart = berth_futures::spawn(async move {
         admit(&api, &id, ContainerCommand::Restart).await?;
         let result = change_container_state(&api, &reference, LifecycleOperation::Restart { signal, grace }).await;
         if let Some(hosts) = &api.hosts {

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use berth_dns::write_dropped_query_metrics;
+use berth_dns_protocol::write_dropped_query_metrics;
 use berth_engine::{Container, RelaySlots, Status};
 use berth_wire::prometheus::{CONTENT_TYPE, Page};
 use http::StatusCode;

@@ -43,7 +43,7 @@ pub(super) async fn stream_progress<E: Send + 'static>(
     mut events: mpsc::Receiver<E>,
     lines: impl Fn(E) -> Vec<ProgressMessage> + Send + 'static,
 ) -> ApiResult {
-    let mut running = AbortOnDrop(berth_tasks::spawn(work));
+    let mut running = AbortOnDrop(berth_futures::spawn(work));
     let Some(first) = events.recv().await else {
         let done = (&mut running.0).await.map_err(|_| Failure::Stopping)?;
         done?;

@@ -90,7 +90,7 @@ impl Session {
         let (detach_tx, detach_rx) = oneshot::channel();
         let mut input = self
             .input
-            .map(|input| berth_tasks::spawn(input.copy(client_reader, detach_tx)));
+            .map(|input| berth_futures::spawn(input.copy(client_reader, detach_tx)));
         let mut stop = self.output.stop.clone();
         let grow_on_shutdown = async {
             if stop.wait_for(|stop| *stop).await.is_ok() {
@@ -121,7 +121,7 @@ impl Session {
     /// Streams output as a response body, for clients without an upgrade. The response is aborted if output is lost.
     pub(super) fn into_body(mut self, permit: OwnedSemaphorePermit) -> Body {
         let (sender, chunks) = mpsc::channel(1);
-        berth_tasks::spawn(async move {
+        berth_futures::spawn(async move {
             loop {
                 let next = tokio::select! {
                     next = self.output.next() => next,

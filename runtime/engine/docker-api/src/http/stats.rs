@@ -37,7 +37,7 @@ pub(crate) async fn stats(api: &Arc<Api>, id: &str, params: &Params) -> ApiResul
     }
     let (sender, receiver) = mpsc::channel(SAMPLE_QUEUE_CAPACITY);
     let api = Arc::clone(api);
-    berth_tasks::spawn(async move {
+    berth_futures::spawn(async move {
         let mut before = None;
         loop {
             let sampled = sample_stats(&api, &id, &mut before).await;

@@ -44,7 +44,7 @@ pub(super) async fn open(api: &Arc<Api>, reference: &str, port: &str, mut reques
         cause,
     })?;
     let (client, mut stop) = (Upgrade::from_request(&mut request), api.stop.subscribe());
-    berth_tasks::spawn(async move {
+    berth_futures::spawn(async move {
         let stopped = async { drop(stop.wait_for(|stop| *stop).await) };
         tokio::select! {
             // Either end may reset the connection, which is no error of the engine.

@@ -62,7 +62,7 @@ pub(crate) async fn attach(api: &Arc<Api>, id: &str, params: &Params, mut reques
     let session = open_attach_session(api, &found, params, Framing::Plain).await?;
     api.engine.containers().emit_attached(&found.container);
     let on_upgrade = Upgrade::from_request(&mut request);
-    berth_tasks::spawn(async move {
+    berth_futures::spawn(async move {
         let send_buffer = on_upgrade.client_socket();
         match on_upgrade.connection().await {
             Ok(connection) => {

@@ -54,7 +54,7 @@ async fn connect<A: RequestHandler>(context: ServerContext<A>, client: ClientInf
         stop: context.stop,
         _alive: context._alive,
     };
-    berth_tasks::spawn(async move {
+    berth_futures::spawn(async move {
         let disconnect = DisconnectWatch::new(&far);
         serve_connection(UpgradeBarrier::new(far), disconnect, &context).await;
         drop((permit, context));

@@ -10,8 +10,8 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use berth_access::CallingContainer;
-use berth_discovery::catalog::{Reader, Who};
-use berth_discovery::services::{Services, SharedServiceCache, is_service_name};
+use berth_services::catalog::{Reader, Who};
+use berth_services::services::{Services, SharedServiceCache, is_service_name};
 use bytes::Bytes;
 use http::{HeaderName, HeaderValue};
 use tokio::time::{sleep, sleep_until, timeout};

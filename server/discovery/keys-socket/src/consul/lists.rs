@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::time::Instant;
 
-use berth_discovery::catalog::{Caller, Entry, Pending};
-use berth_discovery::services::{Endpoint, Host, Services};
+use berth_services::catalog::{Caller, Entry, Pending};
+use berth_services::services::{Endpoint, Host, Services};
 use berth_wire::registration::details::CheckStatus;
 use bytes::Bytes;
 

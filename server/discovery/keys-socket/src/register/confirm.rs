@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use berth_discovery::announce::{ports_under_all_names, self_document_key};
-use berth_discovery::error_codes::KEY_NOT_FOUND;
-use berth_discovery::services::{Endpoint, Host, Services};
 use berth_sdk::{GetOptions, SdkError};
+use berth_services::announce::{ports_under_all_names, self_document_key};
+use berth_services::error_codes::KEY_NOT_FOUND;
+use berth_services::services::{Endpoint, Host, Services};
 use berth_wire::registration::{Registration, SelfRegisteredPort};
 use tokio::time::{sleep, timeout};
 

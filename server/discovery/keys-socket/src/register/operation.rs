@@ -2,8 +2,8 @@
 
 use std::net::SocketAddr;
 
-use berth_discovery::error_codes::{COMPARE_FAILED, KEY_EXISTS};
-use berth_discovery::services::is_service_name;
+use berth_services::error_codes::{COMPARE_FAILED, KEY_EXISTS};
+use berth_services::services::is_service_name;
 use berth_wire::access::MAX_TTL_SECONDS;
 use http::{Method, StatusCode};
 

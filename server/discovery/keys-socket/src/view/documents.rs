@@ -1,7 +1,7 @@
 //! `PREFIX/_instances` for a container: one short instance document for each key that it finds, from which
 //! `berth lookup` and `berth template` take names and tags. The stored documents have addresses that DNS withholds.
 
-use berth_discovery::announce::{INSTANCES_SUBDIR, STATE_HEALTHY};
+use berth_services::announce::{INSTANCES_SUBDIR, STATE_HEALTHY};
 use berth_wire::etcd::Node;
 use serde_json::json;
 

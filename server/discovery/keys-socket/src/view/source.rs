@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use berth_discovery::catalog::{Caller, Entry, Meaning};
-use berth_discovery::services::Services;
+use berth_services::catalog::{Caller, Entry, Meaning};
+use berth_services::services::Services;
 
 /// The service cache, and the container that reads it.
 pub(crate) struct Source<'a> {

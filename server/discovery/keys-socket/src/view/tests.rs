@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use berth_access::CallingContainer;
-use berth_discovery::catalog::{Reader, Who};
-use berth_discovery::services::SharedServiceCache;
 use berth_sdk::KeyAnswer;
+use berth_services::catalog::{Reader, Who};
+use berth_services::services::SharedServiceCache;
 
 use super::*;
 use crate::test_engine::TestEngine;
@@ -81,7 +81,7 @@ impl Scene {
     fn list(&mut self, key: &str) -> (BTreeMap<String, String>, u64) {
         let (node, index) = self.read(|view, source| view.get(key, true, source));
         let mut values = BTreeMap::new();
-        berth_discovery::follow::collect_values(node.unwrap_or_default(), &mut values);
+        berth_services::follow::collect_values(node.unwrap_or_default(), &mut values);
         (values, index)
     }
 }

@@ -140,7 +140,7 @@ pub(crate) async fn read(
 
 /// Drains the rest of a body in the background while the response is sent.
 pub(crate) fn drain_in_background(mut incoming: Incoming) {
-    berth_tasks::spawn(async move { drain_up_to(&mut incoming, MAX_OVERSIZED_DRAIN_BYTES).await });
+    berth_futures::spawn(async move { drain_up_to(&mut incoming, MAX_OVERSIZED_DRAIN_BYTES).await });
 }
 
 /// Drains an unused body so that the connection can be reused. Beyond [`MAX_UNUSED_BODY_DRAIN_BYTES`], the connection

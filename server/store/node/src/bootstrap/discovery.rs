@@ -263,7 +263,7 @@ impl DiscoveryClient {
         };
         let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(socket)).await?;
         // Drive hyper's connection on its own task, which exits when `sender` is dropped.
-        let driver = berth_tasks::spawn(connection);
+        let driver = berth_futures::spawn(connection);
         let form = value.map_or(String::new(), |value| {
             let encoded = percent_encoding::utf8_percent_encode(value, percent_encoding::NON_ALPHANUMERIC);
             format!("value={encoded}")

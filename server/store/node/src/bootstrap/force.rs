@@ -111,7 +111,7 @@ pub(crate) async fn become_sole_member(
 async fn run_blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, NodeError> + Send + 'static,
 ) -> Result<T, NodeError> {
-    let done = berth_tasks::spawn_blocking(work).await;
+    let done = berth_futures::spawn_blocking(work).await;
     done.unwrap_or(Err(NodeError::EventLoopExited))
 }
 

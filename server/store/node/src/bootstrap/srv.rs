@@ -2,7 +2,7 @@
 
 use crate::config::{InitialCluster, InitialMember};
 use crate::error::BootstrapError;
-use berth_dns::{SrvDiscovery, SrvLookup, SrvTarget};
+use berth_dns_protocol::{SrvDiscovery, SrvLookup, SrvTarget};
 use std::collections::BTreeSet;
 
 /// Builds the initial cluster from DNS SRV records. The record that matches this member's address gets

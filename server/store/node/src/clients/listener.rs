@@ -86,7 +86,7 @@ impl StoreConnector for InProcessConnector {
             let port = self.0.upgrade().filter(|port| *port.phase.borrow() == Phase::Open);
             let port = port.ok_or(io::ErrorKind::ConnectionRefused)?;
             let (ours, theirs) = UnixStream::pair()?;
-            berth_tasks::spawn(async move {
+            berth_futures::spawn(async move {
                 // Clients that use up the connections must not keep Berth itself out.
                 let _permit = if client.identity == Identity::Host {
                     None
@@ -187,7 +187,7 @@ pub(crate) fn serve(
     });
     for (listener, secure) in listeners.into_iter().map(BoundListener::into_parts) {
         let tls = tls.filter(|_| secure).map(Arc::clone);
-        berth_tasks::spawn(accept_until_shutdown(Arc::clone(&port), listener, tls));
+        berth_futures::spawn(accept_until_shutdown(Arc::clone(&port), listener, tls));
     }
     ServerHandle {
         phase,
@@ -240,7 +240,7 @@ async fn accept_loop(listener: &Listener, tls: Option<&Arc<Tls>>, port: &Arc<Sha
                     continue;
                 };
                 let (port, tls) = (Arc::clone(port), tls.map(Arc::clone));
-                berth_tasks::spawn(async move {
+                berth_futures::spawn(async move {
                     if let Some(client) = prepare_socket(&socket, address, tls.is_some()) {
                         let socket = match tls {
                             Some(tls) => Accepted::Tls(socket, tls),

@@ -147,7 +147,7 @@ impl Handle {
             && let Ok(guard) = Arc::clone(&self.trimming).try_lock_owned()
         {
             let handle = self.clone();
-            berth_tasks::spawn(async move {
+            berth_futures::spawn(async move {
                 handle.trim_history().await;
                 drop(guard);
             });

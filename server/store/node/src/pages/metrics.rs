@@ -19,7 +19,7 @@ pub(crate) async fn serve_metrics(State(app): State<Arc<AppState>>) -> Response 
 
 pub(crate) async fn collect(app: Arc<AppState>) -> String {
     let slot = app.scrapes.take(1).await;
-    let text = berth_tasks::spawn_blocking(move || (render(&app, &ProcessStats::read()), slot).0);
+    let text = berth_futures::spawn_blocking(move || (render(&app, &ProcessStats::read()), slot).0);
     text.await.unwrap_or_default()
 }
 

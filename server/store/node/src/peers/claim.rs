@@ -170,7 +170,7 @@ impl Cluster {
         if let Ok(Some(claimant)) = timeout(PROBE_TIMEOUT, first_claim).await {
             let cluster = Arc::clone(self);
             // Ignore a join error: if the task panicked, the panic has already been logged.
-            drop(berth_tasks::spawn_blocking(move || cluster.record_foreign_cluster_claim(&claimant)).await);
+            drop(berth_futures::spawn_blocking(move || cluster.record_foreign_cluster_claim(&claimant)).await);
         }
     }
 

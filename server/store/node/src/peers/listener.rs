@@ -99,7 +99,7 @@ pub(crate) fn serve(
     });
     for listener in listeners {
         let (listener, _) = listener.into_parts();
-        berth_tasks::spawn(accept(
+        berth_futures::spawn(accept(
             alive_guard.clone(),
             listener,
             Arc::clone(&port),
@@ -134,7 +134,7 @@ async fn accept(
         let probation = unidentified.admit(address.ip());
         let revoked = OptionFuture::from(port.access.as_ref().map(HostAccess::wait_for_revocation));
         let (port, mut stopped, alive_guard) = (Arc::clone(&port), stopped.clone(), alive_guard.clone());
-        berth_tasks::spawn(async move {
+        berth_futures::spawn(async move {
             let _alive = alive_guard;
             tokio::select! {
                 served = serve_connection(socket, &port, probation) => {
@@ -252,7 +252,7 @@ async fn serve_member(mut socket: PeerStream, port: &PeerServer, hello: Hello) -
     let cluster = Arc::clone(&port.cluster);
     // Use the blocking pool, because a peer's first handshake writes its data directory ID to disk. The task
     // is only cancelled when the process is shutting down.
-    let validated = berth_tasks::spawn_blocking(move || cluster.validate_hello(hello)).await;
+    let validated = berth_futures::spawn_blocking(move || cluster.validate_hello(hello)).await;
     let mut payload = Vec::new();
     match validated.unwrap_or(Err(RejectReason::Busy)) {
         Ok(version) => {

@@ -126,7 +126,7 @@ pub(crate) async fn run(cluster: Arc<Cluster>, link: Arc<Link>, stream: StreamKi
                     && next_lookup <= Instant::now()
                 {
                     next_lookup = Instant::now() + ADDRESS_LOOKUP_INTERVAL;
-                    berth_tasks::spawn(cluster_info::discover_peer_urls(Arc::clone(&cluster), link.id));
+                    berth_futures::spawn(cluster_info::discover_peer_urls(Arc::clone(&cluster), link.id));
                 }
             }
         }
@@ -221,7 +221,7 @@ async fn handshake(
     }
     let cluster = Arc::clone(cluster);
     let registered =
-        berth_tasks::spawn_blocking(move || cluster.register_peer(id, accept.birth, accept.version, accept.about));
+        berth_futures::spawn_blocking(move || cluster.register_peer(id, accept.birth, accept.version, accept.about));
     // Registration runs on the blocking pool because it may write the peer's data directory ID to disk. A
     // join error means that the process is shutting down.
     registered
@@ -278,7 +278,7 @@ pub(super) async fn write_loop(
         }
         encode_outgoing(bytes, link, &outgoing);
     };
-    let mut pong_reader = PongReader(berth_tasks::spawn(pongs));
+    let mut pong_reader = PongReader(berth_futures::spawn(pongs));
     let mut pings = interval(PING_INTERVAL);
     pings.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut bytes = Vec::new();

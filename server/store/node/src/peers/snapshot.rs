@@ -199,7 +199,7 @@ async fn receive_chunks(
         }
 
         if spool.append(chunk) {
-            let stored = berth_tasks::spawn_blocking(move || {
+            let stored = berth_futures::spawn_blocking(move || {
                 spool.store_block();
                 spool
             });

@@ -46,7 +46,7 @@ pub(super) async fn relay_call(
         .handshake(TokioIo::new(member))
         .await
         .ok()?;
-    berth_tasks::spawn(connection);
+    berth_futures::spawn(connection);
     let mut ejected = Box::pin(members.until_ejected(&url));
     let response = tokio::select! {
         response = sender.send_request(request) => response.ok()?,

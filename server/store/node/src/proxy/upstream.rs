@@ -142,7 +142,7 @@ impl Upstream {
             .await;
         let (sender, connection) = handshake.map_err(|error| UpstreamError::Unsent(std::io::Error::other(error)))?;
         // hyper's connection task needs no cleanup: it exits once `sender` and the last response are dropped.
-        berth_tasks::spawn(connection);
+        berth_futures::spawn(connection);
         Ok(sender)
     }
 
@@ -160,7 +160,7 @@ impl Upstream {
     /// Returns a connection to the pool once its response has been fully read.
     fn return_to_pool(self: &Arc<Self>, url: &str, mut sender: Sender) {
         let (upstream, url) = (Arc::clone(self), url.to_owned());
-        berth_tasks::spawn(async move {
+        berth_futures::spawn(async move {
             if sender.ready().await.is_err() {
                 return;
             }

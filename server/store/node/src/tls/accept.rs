@@ -130,7 +130,7 @@ impl Tls {
         if self.configs.is_check_due() {
             let tls = Arc::clone(self);
             // Ignore a join error: the reload task is only cancelled when the process is shutting down.
-            drop(berth_tasks::spawn_blocking(move || tls.reload_if_changed()).await);
+            drop(berth_futures::spawn_blocking(move || tls.reload_if_changed()).await);
         }
         self.configs.get()
     }

@@ -84,7 +84,7 @@ impl ClientTls {
         if self.config.is_check_due() {
             let tls = Arc::clone(self);
             // Ignore a join error: the reload task is only cancelled when the process is shutting down.
-            drop(berth_tasks::spawn_blocking(move || tls.reload_if_changed()).await);
+            drop(berth_futures::spawn_blocking(move || tls.reload_if_changed()).await);
         }
         let config = self.config.get().as_ref().clone().ok_or(HandshakeError::NoSystemCas)?;
         match timeout(HANDSHAKE_TIMEOUT, TlsConnector::from(config).connect(name, socket)).await {

@@ -394,7 +394,7 @@ impl Call {
     ) -> Result<T, RpcFailure> {
         let _state = self.pin_store_version();
         let permit = Arc::clone(&self.app.long_listings).acquire_owned().await;
-        let done = berth_tasks::spawn_blocking(move || (work(), permit)).await;
+        let done = berth_futures::spawn_blocking(move || (work(), permit)).await;
         Ok(done.map_err(|_| Error::Stopped)?.0)
     }
 

@@ -18,9 +18,9 @@ use berth_etcd3::kv::{
 };
 use berth_etcd3::lease::LeaseGrantRequest;
 use berth_etcd3::{Done, Error, ResponseHeader};
+use berth_futures::boxed;
 use berth_mvcc::{Change, Keyspace, Span, Version, WatchSlot, WatchSpec};
 use berth_store::{Access, CallerPermissions};
-use berth_tasks::boxed;
 use berth_wire::maps::CollectMap as _;
 use bytes::Bytes;
 use futures_util::stream;

@@ -40,7 +40,7 @@ pub(super) async fn snapshot(call: Call, _: Empty) -> Result<Reply, RpcFailure> 
     let (header, encoding) = (call.header_at(revision), call.encoding);
     let state = call.pin_store_version();
     let (sender, mut chunks) = mpsc::channel(MAX_BUFFERED_CHUNKS);
-    berth_tasks::spawn_blocking(move || {
+    berth_futures::spawn_blocking(move || {
         let _held = (permit, state);
         let written = send_database_chunks(&published.view, |blob, remaining_bytes| {
             let chunk = SnapshotResponse {

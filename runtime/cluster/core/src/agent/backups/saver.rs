@@ -4,10 +4,10 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
+use berth_futures::spawn_blocking;
 use berth_scheduler::volumes::backups::SavedVolume;
 use berth_scheduler::volumes::backups::saver::{LocalCopy, Saver};
 use berth_scheduler::volumes::is_anonymous_volume;
-use berth_tasks::spawn_blocking;
 use berth_volumes::is_short_of_space;
 use berth_wire::backups::{SaveState, SaveStatus};
 use berth_wire::docker::VolumeKind;

@@ -5,11 +5,11 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 use std::time::Duration;
 
-use berth_discovery::announce::{SHORT_ID_LEN, own_documents};
+use berth_futures::boxed;
 use berth_scheduler::RunState;
 use berth_scheduler::network::BalancerTask;
 use berth_scheduler::services::{Task, TaskRef, TaskReport};
-use berth_tasks::boxed;
+use berth_services::announce::{SHORT_ID_LEN, own_documents};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
@@ -148,7 +148,7 @@ fn leads_to(entry: &BalancerTask, host: &str, report: &TaskReport) -> bool {
 /// The TCP socket tables of a process's network namespace. One is missing without IPv6, and both after an exit.
 pub(crate) async fn read_sockets(pid: i64) -> String {
     let read = move |table: &str| std::fs::read_to_string(format!("/proc/{pid}/net/{table}")).unwrap_or_default();
-    let tables = berth_tasks::spawn_blocking(move || read("tcp") + &read("tcp6"));
+    let tables = berth_futures::spawn_blocking(move || read("tcp") + &read("tcp6"));
     tables.await.unwrap_or_default()
 }
 

@@ -5,11 +5,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use berth_futures::boxed;
 use berth_scheduler::State;
 use berth_scheduler::services::agent::LocalTasks;
 use berth_scheduler::services::restore::SavedServices;
 use berth_scheduler::services::{Revision, Task};
-use berth_tasks::boxed;
 use berth_wire::docker::ContainerInspect;
 use berth_wire::hooks::{EXIT_DELAY, Hook, Hooks, Stage};
 use tokio::task::JoinSet;

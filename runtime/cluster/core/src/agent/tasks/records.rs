@@ -40,7 +40,7 @@ pub(super) async fn write_document<T: Serialize + Send + 'static>(
     document: Option<T>,
 ) -> Result<(), ClusterError> {
     let (dir, name) = (dir.clone(), format!("{id}.json"));
-    let written = berth_tasks::spawn_blocking(move || match document {
+    let written = berth_futures::spawn_blocking(move || match document {
         Some(document) => dir.write(&name, &serde_json::to_string(&document).unwrap_or_default()),
         None => dir.remove_file(&name),
     });

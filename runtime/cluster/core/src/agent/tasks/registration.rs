@@ -5,10 +5,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, UNIX_EPOCH};
 
-use berth_discovery::announce::own_documents;
 use berth_scheduler::services::agent::LocalTasks;
 use berth_scheduler::services::{Change, Phase, Service, Switch, Task, TaskState};
 use berth_scheduler::{RunState, State, StoredStatus};
+use berth_services::announce::own_documents;
 use berth_wire::registration::Registrations;
 use berth_wire::registration::details::STATE_CRITICAL;
 use tokio::time::{Instant, sleep};

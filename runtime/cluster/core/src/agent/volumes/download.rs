@@ -104,7 +104,7 @@ impl Downloader {
             let engine = Arc::clone(&self.engine);
             let mut others = BTreeSet::from_iter(engine.volumes().into_iter().map(|volume| volume.name));
             others.retain(|name| !restore.volumes.contains_key(name));
-            berth_tasks::spawn_blocking(move || engine.retain_mirrors(&others)).await?;
+            berth_futures::spawn_blocking(move || engine.retain_mirrors(&others)).await?;
             sleep(PROGRESS_INTERVAL).await;
             let free = rustix::fs::fstatvfs(disk)?.f_bavail;
             if free > most_free {

@@ -48,7 +48,7 @@ impl InspectionRequest {
             }
             all
         };
-        berth_tasks::spawn_blocking(inspect_all).await.unwrap_or_default()
+        berth_futures::spawn_blocking(inspect_all).await.unwrap_or_default()
     }
 }
 

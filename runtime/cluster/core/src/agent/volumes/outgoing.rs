@@ -5,10 +5,10 @@ use std::os::unix::net::UnixStream;
 use std::sync::Arc;
 use std::time::Duration;
 
-use berth_discovery::announce::SHORT_ID_LEN;
+use berth_futures::boxed;
 use berth_scheduler::volumes::VolumeMove;
 use berth_scheduler::volumes::mover::Transfer;
-use berth_tasks::boxed;
+use berth_services::announce::SHORT_ID_LEN;
 use berth_volumes::{Connection, Control, Offer, Sender, VolumeSettings, pause};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -127,7 +127,7 @@ impl Source {
             remapped_root: self.engine.remapped_root(),
             total_bytes,
         };
-        let mut passes = berth_tasks::spawn_blocking(move || sender.copy_live(&offer).map(|()| sender));
+        let mut passes = berth_futures::spawn_blocking(move || sender.copy_live(&offer).map(|()| sender));
         loop {
             let copied_bytes = control.read_bytes().min(total_bytes);
             self.report(Ok(Transfer::Copying {

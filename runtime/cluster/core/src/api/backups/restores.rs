@@ -8,11 +8,11 @@ use axum::Router;
 use axum::body::Bytes;
 use axum::extract::{Path, Query};
 use axum::routing::{delete, get, post};
+use berth_futures::boxed;
 use berth_scheduler::State;
 use berth_scheduler::volumes::inspection::review_restore;
 use berth_scheduler::volumes::restores::plan::plan_restores;
 use berth_scheduler::volumes::restores::{VolumeRestore, cancel_restore, restore_progress, start_restore};
-use berth_tasks::boxed;
 use berth_wire::restores::RestoreOrder;
 use serde::Deserialize;
 use tokio::task::JoinSet;
@@ -58,7 +58,7 @@ async fn plan(InCluster(joined): InCluster, body: Bytes) -> ApiResult {
         repository.snapshots_without_gap().await?
     };
     let (view, seed) = (joined.store.snapshot(), random_id()?);
-    let planned = berth_tasks::spawn_blocking(move || plan_restores(&view, &snapshots, &order, &seed)).await;
+    let planned = berth_futures::spawn_blocking(move || plan_restores(&view, &snapshots, &order, &seed)).await;
     let mut planned = planned.map_err(|error| ClusterError::internal("planning a restore", &error))??;
     planned.errors.extend(doubts);
     planned.notes.extend(review(&joined, &planned.restores).await?);

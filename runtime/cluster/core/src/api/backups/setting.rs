@@ -21,7 +21,7 @@ pub(super) async fn change(InCluster(joined): InCluster, body: Bytes) -> ApiResu
     // The parser's own message could quote a credential.
     let change = serde_json::from_slice(&body).map_err(|_| ClusterError::bad_request("invalid request body"))?;
     // A client that leaves must not interrupt the creation of a repository.
-    let outcome = berth_tasks::spawn(apply(joined, change)).await;
+    let outcome = berth_futures::spawn(apply(joined, change)).await;
     json_response(&outcome.map_err(|error| ClusterError::internal("changing the backup setting", &error))??)
 }
 

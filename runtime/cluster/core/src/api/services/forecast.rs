@@ -5,12 +5,12 @@ use std::sync::Arc;
 
 use axum::body::Bytes;
 use axum::extract::{Path, Query};
+use berth_futures::spawn_blocking;
 use berth_scheduler::report::backups::unsaved_data;
 use berth_scheduler::report::forecast::plain::forecast_containers;
 use berth_scheduler::report::forecast::{DeployStep, forecast_project, state_before_deploy};
 use berth_scheduler::services::commands::MAX_SERVICES;
 use berth_scheduler::{RunState, State, StoredStatus};
-use berth_tasks::spawn_blocking;
 use berth_wire::forecast::{ForecastRequest, PlainDeploy, PlannedService, ProjectForecast};
 use serde::Deserialize;
 use serde_json::Value;

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use berth_exec::{ExecError, Launcher};
+use berth_futures::boxed_fn;
 use berth_plan::Plan;
-use berth_tasks::boxed_fn;
 
 use super::Actions;
 use super::NameServers;

@@ -6,7 +6,7 @@ use std::sync::{Arc, PoisonError, Weak};
 use std::time::Duration;
 
 use berth_exec::keeper::time_since_boot;
-use berth_tasks::boxed;
+use berth_futures::boxed;
 use berth_wire::maps::CollectMap as _;
 use tokio::sync::watch;
 
@@ -80,7 +80,7 @@ async fn forward_deadline_updates(
                 .map(|id| (id, None)),
         );
         changes.extend(current.into_iter().map(|(id, deadline)| (id, Some(deadline))));
-        let update = berth_tasks::spawn_blocking(move || {
+        let update = berth_futures::spawn_blocking(move || {
             for (id, deadline) in changes {
                 if let Err(error) = shared.launcher.extend_deadline(&id, deadline) {
                     tracing::warn!(container = id, %error, "cannot extend the deadline in the keeper");

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use berth_tasks::boxed;
+use berth_futures::boxed;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 

@@ -4,8 +4,8 @@ use std::panic::resume_unwind;
 use std::sync::Arc;
 use std::thread;
 
+use berth_futures::boxed_fn;
 use berth_images::{Image, ImageError, ImageStore};
-use berth_tasks::boxed_fn;
 use berth_wire::maps::CollectMap as _;
 use rustix::process::setpriority_process;
 

@@ -4,8 +4,8 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use berth_futures::boxed;
 use berth_plan::{MountSource, UserMount};
-use berth_tasks::boxed;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 

@@ -5,11 +5,11 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use berth_dns::{resolv_conf, resolv_conf_with_server};
+use berth_dns_protocol::{resolv_conf, resolv_conf_with_server};
 use berth_exec::{AccountFiles, ExecError, FileType, LaunchError, PendingNetwork, RootfsMount, UserRemap};
+use berth_futures::boxed_fn;
 use berth_images::{ContainerLayers, IdMapping, ImageError};
 use berth_plan::{Network, Plan, PlanError, PublishedPort, StartResources};
-use berth_tasks::boxed_fn;
 use berth_wire::failure::chain;
 
 use super::Actions;

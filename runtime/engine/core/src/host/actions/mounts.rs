@@ -8,8 +8,8 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use berth_exec::RootfsMount;
+use berth_futures::boxed_fn;
 use berth_plan::{MountSource, Propagation, UserMount};
-use berth_tasks::boxed_fn;
 
 use super::Actions;
 use super::launch::failure_from_host_error;

@@ -4,10 +4,10 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::sync::mpsc::sync_channel;
 
-use berth_dns::{replace_name_servers, resolv_conf, resolv_conf_with_server};
+use berth_dns_protocol::{replace_name_servers, resolv_conf, resolv_conf_with_server};
 use berth_exec::{BridgeConfig, ExecError, NetworkConfig, RelaySocket};
+use berth_futures::boxed_fn;
 use berth_plan::{Endpoint, port_publishing_steps};
-use berth_tasks::boxed_fn;
 
 use super::Actions;
 use super::launch::choose_ports;

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use berth_exec::ExecError;
-use berth_tasks::{boxed, boxed_fn};
+use berth_futures::{boxed, boxed_fn};
 use berth_wire::network::{Cidr, ClaimRequest};
 
 use super::launch::failure_from_host_error;
@@ -67,7 +67,7 @@ impl Actions {
                 let (id, result) = (container.id.clone(), Err(failure_from_host_error(error)));
                 return actions.notify_event_loop_blocking(Input::Launched { id, result });
             }
-            berth_tasks::spawn(async move {
+            berth_futures::spawn(async move {
                 actions.settle_attachments(&container.id).await;
                 actions.launch(&container);
             });

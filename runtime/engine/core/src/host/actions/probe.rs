@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use berth_exec::AttachStreams;
+use berth_futures::boxed;
 use berth_probe::Request;
-use berth_tasks::boxed;
 use bytes::BytesMut;
 use futures_util::future::join_all;
 

@@ -4,7 +4,7 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use berth_tasks::boxed;
+use berth_futures::boxed;
 use tokio::sync::watch;
 use tokio::time::timeout;
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
-use berth_dns::{empty_response, encode_within_limit, max_response_size, reverse_lookup_address};
+use berth_dns_protocol::{empty_response, encode_within_limit, max_response_size, reverse_lookup_address};
 use hickory_resolver::proto::op::{Message, MessageType, OpCode, Query, ResponseCode};
 use hickory_resolver::proto::rr::rdata::{A, AAAA, PTR};
 use hickory_resolver::proto::rr::{DNSClass, Name, RData, Record, RecordType};

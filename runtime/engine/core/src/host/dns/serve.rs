@@ -6,12 +6,12 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
-use berth_dns::{
+use berth_dns_protocol::{
     HostNameServers, ServiceAnswer, ServiceNameResolver, error_response, nxdomain_for_local_ptr_query, read_message,
     truncate_forwarded, write_message,
 };
 use berth_exec::DnsSockets;
-use berth_tasks::boxed;
+use berth_futures::boxed;
 use hickory_resolver::proto::op::ResponseCode;
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
@@ -167,7 +167,7 @@ impl Resolver {
             None => None,
             Some([]) => self.servers.forward(query, is_tcp, &[]).await,
             Some(configured) => {
-                let response = berth_dns::forward_query(configured, query, is_tcp).await;
+                let response = berth_dns_protocol::forward_query(configured, query, is_tcp).await;
                 response.and_then(|response| truncate_forwarded(response, query, is_tcp))
             }
         };

@@ -152,7 +152,7 @@ impl Forwarder {
         }
         while !frames.is_empty() {
             let before = frames.len();
-            let sent = berth_tasks::spawn_blocking(move || {
+            let sent = berth_futures::spawn_blocking(move || {
                 let sent = self.send(&frames, position.is_some());
                 (self, frames.slice(sent..))
             });

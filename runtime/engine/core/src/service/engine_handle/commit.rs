@@ -41,7 +41,7 @@ impl Containers<'_> {
         let pauses = commit.pauses && container.run.status == Status::Running && !container.run.paused;
         let (engine, options, source) = (self.0.clone(), commit.clone(), Arc::clone(&container));
         // Run in a separate task, so that a client disconnect cannot leave the container paused.
-        let result = berth_tasks::spawn(async move {
+        let result = berth_futures::spawn(async move {
             let id = &source.id;
             if pauses {
                 engine

@@ -89,7 +89,7 @@ impl Images<'_> {
 impl EngineHandle {
     /// Runs until it is aborted.
     pub(crate) async fn expire_copies(self) {
-        let ttl = berth_hooks::HOOKS.copy_ttl.unwrap_or(COPY_TTL);
+        let ttl = berth_test_hooks::HOOKS.copy_ttl.unwrap_or(COPY_TTL);
         loop {
             tokio::time::sleep(ttl / PASSES_PER_TTL).await;
             if let Err(error) = self.images().remove_expired_copies(ttl).await {

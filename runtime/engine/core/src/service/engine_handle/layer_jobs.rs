@@ -101,7 +101,7 @@ impl LayerJobs {
             jobs: Arc::clone(self),
             stage: Arc::new(stage),
         };
-        let task = berth_tasks::spawn(async move {
+        let task = berth_futures::spawn(async move {
             let end = match work.run().await {
                 Ok(()) => LayerStage::Done,
                 Err(failure) => LayerStage::Failed(failure.to_string()),
@@ -168,7 +168,7 @@ impl LayerDownloadTask {
         let (chunks, received) = mpsc::channel(MAX_BUFFERED_CHUNKS);
         let stage = Arc::clone(&self.stage);
         stage.send_replace(LayerStage::Downloading(from, size));
-        let writing = berth_tasks::spawn_blocking(move || {
+        let writing = berth_futures::spawn_blocking(move || {
             writer.write(received, |length| {
                 stage.send_replace(LayerStage::Downloading(length, size));
             })

@@ -228,7 +228,7 @@ fn stream_blob(
 ) -> impl stream::Stream<Item = std::io::Result<Bytes>> + Send + Unpin + use<> {
     let (sender, receiver) = mpsc::channel(2);
     let (digest, size, events) = (Arc::<str>::from(blob.digest.as_str()), blob.size, events.clone());
-    berth_tasks::spawn_blocking(move || {
+    berth_futures::spawn_blocking(move || {
         let mut sent = 0;
         let read = std::fs::File::open(&path).and_then(|mut file| {
             loop {

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use berth_tasks::boxed;
+use berth_futures::boxed;
 use tokio::sync::oneshot;
 
 use super::EventLoop;

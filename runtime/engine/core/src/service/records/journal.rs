@@ -371,9 +371,11 @@ fn read_journal_file(file: &File) -> io::Result<FileContents> {
 
 /// Initial size of a journal file: [`INITIAL_FILE_BYTES`], unless a test lowers it.
 fn initial_capacity() -> u64 {
-    berth_hooks::HOOKS.journal_bytes.map_or(INITIAL_FILE_BYTES, |bytes| {
-        bytes.clamp(ZERO_CHUNK_BYTES, INITIAL_FILE_BYTES)
-    })
+    berth_test_hooks::HOOKS
+        .journal_bytes
+        .map_or(INITIAL_FILE_BYTES, |bytes| {
+            bytes.clamp(ZERO_CHUNK_BYTES, INITIAL_FILE_BYTES)
+        })
 }
 
 fn journal_error(doing: &'static str, path: &Path) -> impl FnOnce(io::Error) -> RecordError {

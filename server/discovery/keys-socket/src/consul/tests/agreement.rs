@@ -3,11 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, UdpSocket};
 
-use berth_discovery::ambassador::{PortRule, TargetService};
-use berth_discovery::catalog::{Reader, Who};
-use berth_discovery::dns::{DnsListeners, DnsServer, Zone};
-use berth_discovery::network::set_reach;
-use berth_dns::ServiceAnswer;
+use berth_dns_protocol::ServiceAnswer;
+use berth_services::ambassador::{PortRule, TargetService};
+use berth_services::catalog::{Reader, Who};
+use berth_services::dns::{DnsListeners, DnsServer, Zone};
+use berth_services::network::set_reach;
 use berth_wire::network::Reach;
 use hickory_resolver::proto::op::{Message, MessageType, OpCode, Query as DnsQuery};
 use hickory_resolver::proto::rr::{Name, RData, RecordType};

@@ -28,7 +28,7 @@ const DUMMY_HASH: &str = "N9qo8uLOickgx2ZMRZoMyeIjZAgcfl7p92ldGxad68LJZdL17lhWy"
 
 /// [`BCRYPT_COST`], unless a test overrides it.
 fn bcrypt_cost() -> u32 {
-    berth_hooks::HOOKS.bcrypt_cost.unwrap_or(BCRYPT_COST)
+    berth_test_hooks::HOOKS.bcrypt_cost.unwrap_or(BCRYPT_COST)
 }
 
 /// Checks and hashes passwords.
@@ -159,7 +159,7 @@ async fn run_blocking<T: Send + 'static>(
     permits: HashPermits,
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, KeysError> {
-    let result = berth_tasks::spawn_blocking(move || {
+    let result = berth_futures::spawn_blocking(move || {
         let result = work();
         drop(permits);
         result

@@ -6,9 +6,9 @@ use crate::budget::{ConnectionClass, Permit};
 use crate::handle::{AdmissionError, Handle};
 use crate::requests::{WatchKind, WatchReceiver, WatchRequest, WatchResponse};
 use crate::v2::auth::LOCKS_PREFIX;
+use berth_futures::boxed;
 use berth_replica::ReplyError;
 use berth_store::{Key, Kind, Put, StoreError, Value, View, code};
-use berth_tasks::boxed;
 use std::time::Duration;
 use tokio::time::Instant;
 

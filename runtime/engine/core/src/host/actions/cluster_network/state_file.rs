@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use berth_tasks::boxed;
+use berth_futures::boxed;
 use berth_wire::network::{Cidr, HostNetwork};
 use serde::{Deserialize, Serialize};
 use tokio::runtime::Handle as Runtime;
@@ -106,7 +106,7 @@ impl StateFile {
             runtime.spawn(boxed(async move {
                 tokio::time::sleep(SAVE_DELAY).await;
                 if let Some(file) = file.upgrade() {
-                    berth_tasks::spawn_blocking(move || file.flush());
+                    berth_futures::spawn_blocking(move || file.flush());
                 }
             }));
         }
