@@ -15,13 +15,13 @@ use berth_cli::args::{
     AmbassadorArgs, DnsFlags, EngineApiTlsFlags, EngineFlags, GlobalFlags, ServeArgs, ServiceArg, StoreFlags,
 };
 use berth_cli::log;
+use berth_dns::Zone;
 use berth_dns_protocol::{SrvDiscovery, write_dropped_query_metrics};
 use berth_docker_api::{ApiConfig, FrontProcessUser, TcpConfig};
 use berth_engine::{EngineConfig, RegistryOptions};
 use berth_node::{ClientLimits, InitialCluster, LogLevel, LogLevelCallback, NodeConfig, NodeTls};
 use berth_sdk::EtcdClient;
 use berth_services::ambassador::RouteTimeouts;
-use berth_services::dns::Zone;
 use berth_wire::docker::LogConfig;
 use berth_wire::log_options;
 use nix::unistd::{Group, User};

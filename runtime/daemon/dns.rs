@@ -5,9 +5,9 @@ use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
 use std::pin::Pin;
 
 use anyhow::Context;
+pub(crate) use berth_dns::DnsServer;
+use berth_dns::{ContainerNetworks, DnsListeners, NetworkMatcher};
 use berth_engine::EngineHandle;
-pub(crate) use berth_services::dns::DnsServer;
-use berth_services::dns::{ContainerNetworks, DnsListeners, NetworkMatcher};
 use tokio::net::TcpListener;
 
 use crate::settings::DnsSettings;

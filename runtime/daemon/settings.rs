@@ -6,10 +6,10 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use berth_dns::Zone;
 use berth_engine::EngineConfig;
 use berth_node::NodeConfig;
 use berth_services::ambassador::RouteTimeouts;
-use berth_services::dns::Zone;
 use berth_services::layout::RegistryLayout;
 
 /// A configuration that is built each time its server starts, because it resolves host names or reads the host's files.

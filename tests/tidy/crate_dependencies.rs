@@ -33,13 +33,12 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     (
         "berth-services",
         &[
-            "berth-access",
             "berth-dns-protocol",
             "berth-etcd3",
+            "berth-futures",
             "berth-linux",
             "berth-relay",
             "berth-sdk",
-            "berth-futures",
             "berth-wire",
         ],
     ),
@@ -151,13 +150,15 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
         &[
             "berth-access",
             "berth-access-port",
-            "berth-services",
+            "berth-dns-protocol",
             "berth-etcd3",
             "berth-exec",
+            "berth-futures",
             "berth-https",
+            "berth-linux",
             "berth-scheduler",
             "berth-sdk",
-            "berth-futures",
+            "berth-services",
             "berth-tls",
             "berth-volumes",
             "berth-wire",
@@ -185,17 +186,18 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "berth-access",
             "berth-cli",
             "berth-cluster",
-            "berth-services",
+            "berth-dns",
             "berth-dns-protocol",
             "berth-docker-api",
             "berth-engine",
             "berth-exec",
-            "berth-test-hooks",
+            "berth-futures",
             "berth-keys-socket",
             "berth-node",
             "berth-relay",
             "berth-sdk",
-            "berth-futures",
+            "berth-services",
+            "berth-test-hooks",
             "berth-wire",
         ],
     ),
@@ -212,6 +214,16 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
         ],
     ),
     ("berth-ui", &["berth-wire"]),
+    (
+        "berth-dns",
+        &[
+            "berth-dns-protocol",
+            "berth-futures",
+            "berth-sdk",
+            "berth-services",
+            "berth-wire",
+        ],
+    ),
     ("xtask", &[]),
 ];
 
@@ -225,6 +237,7 @@ const TEST_DEPENDENCIES: &[(&str, &str)] = &[
     // Tests its private parts against a real store.
     ("berth-services", "berth-node"),
     // Compares its lookups with those of DNS.
+    ("berth-keys-socket", "berth-dns"),
     ("berth-keys-socket", "berth-dns-protocol"),
 ];
 
@@ -251,12 +264,20 @@ const RESTRICTED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "berth-services",
             "berth-cluster",
             "berth-volumes",
+            "berth-dns",
         ],
     ),
     ("clap", &["berth-cli"]),
     (
         "anyhow",
-        &["berth", "berth-cli", "berth-services", "xtask", "berth-bench"],
+        &[
+            "berth",
+            "berth-cli",
+            "berth-services",
+            "xtask",
+            "berth-bench",
+            "berth-dns",
+        ],
     ),
     ("axum", &["berth-node", "berth-docker-api", "berth-cluster"]),
 ];

@@ -1,11 +1,10 @@
-//! Service discovery: registers containers in the store, and reads and watches the registrations. The DNS
-//! server and ambassadors (local proxies for a service) use them to route clients to containers.
+//! Registers services in the store, follows their registrations, and resolves them for a caller. Commands, the
+//! engine's daemon and the servers in `server/discovery` all use it.
 #![forbid(unsafe_code)]
 
 pub mod ambassador;
 pub mod announce;
 pub mod catalog;
-pub mod dns;
 pub mod endpoints;
 pub mod error_codes;
 pub mod follow;
@@ -13,5 +12,4 @@ pub mod key_count;
 pub mod layout;
 pub mod network;
 pub mod reachability;
-pub mod remote_machines;
 pub mod services;

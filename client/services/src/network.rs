@@ -54,12 +54,14 @@ pub(crate) struct Target {
 
 /// One state of the cluster network.
 #[derive(Debug)]
-pub(crate) struct Network {
+pub struct Network {
     reach: Arc<Reach>,
 }
 
 impl Network {
-    pub(crate) fn new(reach: Arc<Reach>) -> Self {
+    /// The network in which this host reaches `reach`.
+    #[must_use]
+    pub fn new(reach: Arc<Reach>) -> Self {
         Self { reach }
     }
 

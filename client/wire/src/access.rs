@@ -1,9 +1,13 @@
 //! Who calls the store. The host that accepts a connection establishes that, and passes it on beside the bytes.
 
+mod callers;
+
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr};
 
 use serde::{Deserialize, Serialize};
+
+pub use callers::{CallingContainer, LocalEngine};
 
 /// The name of the keys API in every container.
 pub const KEYS_HOST: &str = "keys.berth.internal";

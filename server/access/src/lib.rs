@@ -13,7 +13,8 @@ use std::time::Duration;
 use berth_wire::access::ClientInfo;
 use tokio::net::UnixStream;
 
-pub use container::{CallingContainer, KeysSocketServer, LocalEngine, MaintenanceRequest, OwnPorts, SelfRegistrations};
+pub use berth_wire::access::{CallingContainer, LocalEngine};
+pub use container::{KeysSocketServer, MaintenanceRequest, OwnPorts, SelfRegistrations};
 
 /// A connection to the store that is being opened.
 pub type Connecting<'a> = Pin<Box<dyn Future<Output = io::Result<UnixStream>> + Send + 'a>>;

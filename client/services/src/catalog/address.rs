@@ -109,7 +109,7 @@ impl Caller<'_> {
     }
 
     /// Whether the host itself has a route to the registered address.
-    pub(crate) fn host_reaches(&self, endpoint: &Endpoint) -> bool {
+    pub fn host_reaches(&self, endpoint: &Endpoint) -> bool {
         endpoint.is_reachable(self.local)
     }
 

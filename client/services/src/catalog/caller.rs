@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use berth_access::{CallingContainer, LocalEngine};
+use berth_wire::access::{CallingContainer, LocalEngine};
 
 use crate::network::{self, Client, Network};
 use crate::services::{InstanceInfo, LocalContainers, SharedServiceCache};
@@ -63,8 +63,9 @@ impl SharedServiceCache {
 }
 
 impl<'a> Caller<'a> {
-    #[cfg(test)]
-    pub(crate) fn in_network(self, network: Network) -> Self {
+    /// The same caller in another state of the cluster network than this process's, as tests need it.
+    #[must_use]
+    pub fn in_network(self, network: Network) -> Self {
         let network = Some(Arc::new(network));
         Self { network, ..self }
     }

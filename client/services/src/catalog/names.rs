@@ -37,7 +37,8 @@ impl Meaning {
     }
 
     /// The same name in all projects, for a query that names the instance or project itself.
-    pub(crate) fn in_all_projects(self) -> Self {
+    #[must_use]
+    pub fn in_all_projects(self) -> Self {
         let scope = Scope::All;
         Self { scope, ..self }
     }
@@ -105,7 +106,7 @@ impl Services {
     }
 
     /// Whether an instance in any state has this project; an empty one is none.
-    pub(crate) fn has_project(&self, name: &str, project: &str) -> bool {
+    pub fn has_project(&self, name: &str, project: &str) -> bool {
         self.sources().any(|source| source.instances.has_project(name, project))
     }
 

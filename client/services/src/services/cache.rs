@@ -178,11 +178,13 @@ impl SharedServiceCache {
         });
     }
 
-    pub(crate) fn set_ready(&self) {
+    /// Says that the registrations are loaded.
+    pub fn set_ready(&self) {
         self.is_ready.send_replace(true);
     }
 
-    pub(crate) fn is_ready(&self) -> bool {
+    /// Whether the registrations are loaded.
+    pub fn is_ready(&self) -> bool {
         *self.is_ready.borrow()
     }
 

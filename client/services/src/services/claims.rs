@@ -4,7 +4,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use berth_access::LocalEngine;
+use berth_wire::access::LocalEngine;
 use berth_wire::registration::{Registration, Registrations};
 use tokio::sync::watch;
 

@@ -16,6 +16,7 @@ pub(crate) mod path;
 pub(crate) mod peer_endpoints;
 mod probes;
 mod publish;
+mod remote_machines;
 pub(crate) mod report;
 
 use std::sync::Arc;

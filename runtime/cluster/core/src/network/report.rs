@@ -5,13 +5,13 @@ use std::net::Ipv4Addr;
 
 use berth_futures::spawn_blocking;
 use berth_scheduler::{Feature, State};
-use berth_services::remote_machines::behind_default_route;
 use berth_wire::cluster::HostDocument;
 use berth_wire::message::shell_word;
 use berth_wire::network::{Cidr, HostReport, LocalStatus, Mode, NetworkReport, parse_port_key};
 use berth_wire::reasons::NetworkProblem;
 use serde::{Deserialize, Serialize};
 
+use super::remote_machines::behind_default_route;
 use super::{APPLY_TIMEOUT, NetworkAgent, probes, tunnel_of};
 use crate::error::ClusterError;
 

@@ -3,10 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, UdpSocket};
 
+use berth_dns::{DnsListeners, DnsServer, Zone};
 use berth_dns_protocol::ServiceAnswer;
 use berth_services::ambassador::{PortRule, TargetService};
 use berth_services::catalog::{Reader, Who};
-use berth_services::dns::{DnsListeners, DnsServer, Zone};
 use berth_services::network::set_reach;
 use berth_wire::network::Reach;
 use hickory_resolver::proto::op::{Message, MessageType, OpCode, Query as DnsQuery};

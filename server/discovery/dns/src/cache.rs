@@ -17,10 +17,10 @@ const MAX_ROTATIONS: usize = 16;
 const ANCOUNT_RANGE: std::ops::Range<usize> = 6..8;
 
 /// Length of the query ID, which is excluded from the cache key.
-pub(super) const ID_LEN: usize = 2;
+pub(crate) const ID_LEN: usize = 2;
 
 #[derive(Debug, Default)]
-pub(super) struct ResponseCache(RwLock<CacheEntries>);
+pub(crate) struct ResponseCache(RwLock<CacheEntries>);
 
 #[derive(Debug, Default)]
 struct CacheEntries {
@@ -39,7 +39,7 @@ impl ResponseCache {
     /// Writes the cached response to a DNS query into `out`. `version` is the service cache's current
     /// version. On a miss, calls `build` with the wanted round-robin position (`None` for the next one).
     /// Returns false if `build` returns `None`.
-    pub(super) fn answer(
+    pub(crate) fn answer(
         &self,
         version: u64,
         question: &[u8],

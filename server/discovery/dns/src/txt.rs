@@ -8,12 +8,12 @@ use hickory_resolver::proto::rr::rdata::TXT;
 use hickory_resolver::proto::rr::{RData, Record, RecordType};
 
 use super::answer::RECORD_TTL_SECS;
-use crate::catalog::Caller;
-use crate::services::{InstanceInfo, Services};
+use berth_services::catalog::Caller;
+use berth_services::services::{InstanceInfo, Services};
 
 /// DNS label of the TXT record that reports the service cache's status. It cannot collide with a service,
 /// whose name never starts with an underscore.
-pub(super) const STATUS_LABEL: &[u8] = b"_status";
+pub(crate) const STATUS_LABEL: &[u8] = b"_status";
 
 /// The DNS limit for one TXT string, in bytes. Longer strings are omitted; a `left-out=N` string in the
 /// record reports how many.
@@ -26,7 +26,7 @@ const MAX_STRINGS: usize = 32;
 const MAX_INSTANCES: usize = 64;
 
 /// One TXT record per instance, with its name, ID, tags and metadata, and the attributes that the caller may read.
-pub(super) fn instance_records<'a>(
+pub(crate) fn instance_records<'a>(
     query: &Query,
     caller: &Caller<'_>,
     mut instances: impl Iterator<Item = &'a InstanceInfo>,
@@ -58,7 +58,7 @@ pub(super) fn instance_records<'a>(
 }
 
 /// The status TXT record: whether the cache is current, or since when it has been stale.
-pub(super) fn cache_status_records(query: &Query, services: Option<&Services>) -> Vec<Record> {
+pub(crate) fn cache_status_records(query: &Query, services: Option<&Services>) -> Vec<Record> {
     if ![RecordType::TXT, RecordType::ANY].contains(&query.query_type) {
         return Vec::new();
     }

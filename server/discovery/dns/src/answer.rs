@@ -9,22 +9,22 @@ use hickory_resolver::proto::rr::{Name, RData, Record};
 use super::hosts::HostnameCache;
 use super::records::{LookupResult, find_records};
 use super::zone::Zone;
-use crate::catalog::Caller;
-use crate::services::Services;
+use berth_services::catalog::Caller;
+use berth_services::services::Services;
 
 /// TTL in seconds for both positive and negative responses. Zero, so that clients see changes immediately.
-pub(super) const RECORD_TTL_SECS: u32 = 0;
+pub(crate) const RECORD_TTL_SECS: u32 = 0;
 
 /// Minimum size of a DNS record: name pointer, type, class, TTL and length. Used to cap the number of records
 /// in a response.
 const MIN_RECORD_BYTES: usize = 12;
 
 /// Size of the DNS header.
-pub(super) const HEADER_LEN: usize = 12;
+pub(crate) const HEADER_LEN: usize = 12;
 
 /// The QR (response) and TC (truncated) bits in the third byte of the DNS header.
 const QR_FLAG: u8 = 0x80;
-pub(super) const TC_FLAG: u8 = 0x02;
+pub(crate) const TC_FLAG: u8 = 0x02;
 
 /// The EDNS option code for Extended DNS Errors (RFC 8914), and its "Other" info code.
 const EDNS_EXTENDED_ERROR_OPTION: u16 = 15;
@@ -32,20 +32,20 @@ const EXTENDED_ERROR_CODE_OTHER: u16 = 0;
 
 /// Per-query settings and client information used to build a response.
 #[derive(Clone, Copy)]
-pub(super) struct QueryContext<'a> {
-    pub(super) zone: &'a Zone,
+pub(crate) struct QueryContext<'a> {
+    pub(crate) zone: &'a Zone,
     /// The query arrived over TCP.
-    pub(super) is_tcp: bool,
+    pub(crate) is_tcp: bool,
     /// Index of the service instance to list first in the response; `None` uses the round-robin counter.
-    pub(super) rotation: Option<usize>,
-    pub(super) caller: &'a Caller<'a>,
+    pub(crate) rotation: Option<usize>,
+    pub(crate) caller: &'a Caller<'a>,
     /// Resolves endpoints registered by hostname. If `None`, queries that need a hostname lookup are deferred.
-    pub(super) hosts: Option<&'a HostnameCache>,
+    pub(crate) hosts: Option<&'a HostnameCache>,
 }
 
 /// The outcome of handling a query.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum QueryOutcome {
+pub(crate) enum QueryOutcome {
     Answer(Vec<u8>),
     /// Not a service name; an upstream server may resolve it.
     Forward,
@@ -56,7 +56,7 @@ pub(super) enum QueryOutcome {
 }
 
 /// Answers a query from the service cache, or with SERVFAIL if the cache is not loaded yet.
-pub(super) fn answer_query(services: Option<&Services>, question: &[u8], context: &QueryContext<'_>) -> QueryOutcome {
+pub(crate) fn answer_query(services: Option<&Services>, question: &[u8], context: &QueryContext<'_>) -> QueryOutcome {
     let Ok(question) = Message::from_vec(question) else {
         return format_error_response(question).map_or(QueryOutcome::Ignore, QueryOutcome::Answer);
     };
@@ -131,7 +131,7 @@ fn fill_response(
 }
 
 /// The zone's SOA record, which sets the negative caching TTL.
-pub(super) fn soa_record(zone: &Zone) -> Record {
+pub(crate) fn soa_record(zone: &Zone) -> Record {
     /// SOA refresh, retry and expire interval in seconds. Arbitrary, since there are no secondary servers.
     const SOA_INTERVAL_SECS: i32 = 3600;
     let mailbox = zone.qualified_name(&[b"hostmaster"]).unwrap_or_default();

@@ -1,5 +1,6 @@
 //! DNS service discovery: resolves `SERVICE.berth` from a local cache of the registrations, for containers
 //! and for clients of this host's DNS ports.
+#![forbid(unsafe_code)]
 
 mod answer;
 mod cache;
@@ -16,18 +17,18 @@ use std::net::{SocketAddr, UdpSocket};
 use std::sync::{Arc, OnceLock};
 
 use anyhow::Context;
-use berth_access::CallingContainer;
 use berth_dns_protocol::{ServiceAnswer, ServiceNameResolver};
 use berth_futures::boxed;
 use berth_sdk::EtcdClient;
+use berth_wire::access::CallingContainer;
 use tokio::net::TcpListener;
 use tokio::runtime::Handle;
 use tokio::task::JoinSet;
 
-use crate::announce::services_directory;
-use crate::catalog::{Reader, Who};
-use crate::services::{SharedServiceCache, sync_service_cache};
 use answer::{QueryContext, QueryOutcome, answer_query};
+use berth_services::announce::services_directory;
+use berth_services::catalog::{Reader, Who};
+use berth_services::services::{SharedServiceCache, sync_service_cache};
 use forwarder::Forwarder;
 use hosts::HostnameCache;
 pub use server::{ContainerNetworks, NetworkMatcher};

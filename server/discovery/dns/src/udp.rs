@@ -39,7 +39,7 @@ type ReceivedQuery = (usize, SockaddrStorage, Option<IpAddr>);
 
 /// Serves DNS on a UDP socket until dropped.
 #[derive(Debug)]
-pub(super) struct UdpServer(Arc<UdpServerState>);
+pub(crate) struct UdpServer(Arc<UdpServerState>);
 
 #[derive(Debug)]
 struct UdpServerState {
@@ -57,7 +57,7 @@ struct UdpServerState {
 
 impl UdpServer {
     /// Starts the worker threads.
-    pub(super) fn serve(socket: UdpSocket, server: Arc<Server>) -> io::Result<Self> {
+    pub(crate) fn serve(socket: UdpSocket, server: Arc<Server>) -> io::Result<Self> {
         let own = socket.local_addr()?;
         enlarge_recv_buffer(&socket)?;
         let wildcard = PacketInfo::enable(&socket, own)?.then_some(own.ip());

@@ -16,7 +16,7 @@ const MAX_ADDRESSES: usize = 400;
 
 /// The name servers and TCP peers with private addresses behind the default route. Of too many peers, one stands for
 /// each /24. Blocks while it reads the kernel's tables; what cannot be read is left out.
-pub fn behind_default_route() -> BTreeSet<Ipv4Addr> {
+pub(super) fn behind_default_route() -> BTreeSet<Ipv4Addr> {
     let tables = ["/proc/net/tcp", "/proc/net/tcp6"].map(|path| fs::read_to_string(path).unwrap_or_default());
     let lines = tables.iter().flat_map(|table| table.lines());
     let connections: BTreeSet<_> = lines.filter_map(parse_connection).collect();

@@ -22,12 +22,12 @@ impl Zone {
         }
     }
 
-    pub(super) fn name(&self) -> &Name {
+    pub(crate) fn name(&self) -> &Name {
         &self.0
     }
 
     /// The labels before the zone suffix; `None` if the name is outside the zone.
-    pub(super) fn strip_zone_suffix<'a>(&self, name: &'a Name) -> Option<Vec<&'a [u8]>> {
+    pub(crate) fn strip_zone_suffix<'a>(&self, name: &'a Name) -> Option<Vec<&'a [u8]>> {
         let mut labels: Vec<&[u8]> = name.iter().collect();
         let before = labels.len().checked_sub(self.0.iter().count())?;
         let is_ours = labels[before..]
@@ -39,7 +39,7 @@ impl Zone {
     }
 
     /// Prepends these labels to the zone name; `None` if the result is too long or invalid.
-    pub(super) fn qualified_name(&self, labels: &[&[u8]]) -> Option<Name> {
+    pub(crate) fn qualified_name(&self, labels: &[&[u8]]) -> Option<Name> {
         Name::from_labels(labels.iter().copied().chain(self.0.iter())).ok()
     }
 }

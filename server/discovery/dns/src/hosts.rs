@@ -25,7 +25,7 @@ type Addresses = Arc<[IpAddr]>;
 
 /// Cache of lookups through the system resolver, including `/etc/hosts`.
 #[derive(Debug, Default)]
-pub(super) struct HostnameCache {
+pub(crate) struct HostnameCache {
     entries: Mutex<HashMap<Name, (Instant, Addresses)>>,
     /// One lookup per name at a time. This breaks the loop if the system resolver forwards the query back to
     /// this server.
@@ -39,13 +39,13 @@ impl HostnameCache {
     }
 
     /// The cached addresses; `None` if missing or expired.
-    pub(super) fn get(&self, name: &Name) -> Option<Addresses> {
+    pub(crate) fn get(&self, name: &Name) -> Option<Addresses> {
         let entries = self.entries();
         let (since, addresses) = entries.get(name)?;
         (since.elapsed() < CACHE_TTL).then(|| Arc::clone(addresses))
     }
 
-    pub(super) fn put(&self, name: Name, addresses: &[IpAddr]) {
+    pub(crate) fn put(&self, name: Name, addresses: &[IpAddr]) {
         let mut entries = self.entries();
         if entries.len() >= MAX_CACHED_NAMES {
             entries.clear();
@@ -60,7 +60,7 @@ impl HostnameCache {
     }
 
     /// Resolves all names. Afterwards each has a cache entry, possibly with no addresses.
-    pub(super) async fn look_up(self: Arc<Self>, names: Vec<Name>) {
+    pub(crate) async fn look_up(self: Arc<Self>, names: Vec<Name>) {
         let mut lookups = JoinSet::new();
         for name in names {
             let hosts = Arc::clone(&self);

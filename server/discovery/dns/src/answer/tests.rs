@@ -5,7 +5,7 @@ mod network;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 
-use berth_access::{CallingContainer, LocalEngine};
+use berth_wire::access::{CallingContainer, LocalEngine};
 use berth_wire::etcd::Node;
 use hickory_resolver::proto::op::Edns;
 use hickory_resolver::proto::rr::{DNSClass, Name, RecordType};
@@ -13,8 +13,8 @@ use serde_json::{Value, json};
 use tokio::sync::watch;
 
 use super::*;
-use crate::catalog::{Reader, Who};
-use crate::services::{LocalContainers, SharedServiceCache};
+use berth_services::catalog::{Reader, Who};
+use berth_services::services::{LocalContainers, SharedServiceCache};
 
 /// An engine whose containers reach what a function says, given their ID.
 #[derive(Debug)]
@@ -416,7 +416,7 @@ fn remote_bridge_address_is_hidden_from_local_clients() {
         |nodes: Value| -> Node { serde_json::from_value(json!({"nodes": [{"nodes": nodes}]})).expect("a directory") };
     let cache = SharedServiceCache::new("/services");
     cache.replace_from_listing(Some(&listed(json!([key]))));
-    let own = crate::reachability::own_network_namespace_id();
+    let own = berth_services::reachability::own_network_namespace_id();
     for (network, is_local, wanted) in [
         ("far:1", true, ""),
         ("far:1", false, "127.0.0.9"),

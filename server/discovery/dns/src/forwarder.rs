@@ -17,7 +17,7 @@ const DNS_PORT: u16 = 53;
 type PendingResponse = watch::Receiver<Option<Option<Vec<u8>>>>;
 
 #[derive(Debug)]
-pub(super) struct Forwarder {
+pub(crate) struct Forwarder {
     servers: HostNameServers,
     /// The addresses on which this process listens on port 53.
     listen_addresses: Vec<IpAddr>,
@@ -28,7 +28,7 @@ pub(super) struct Forwarder {
 
 impl Forwarder {
     /// Creates a forwarder for a server that listens on these addresses.
-    pub(super) fn new(listen_addresses: &[SocketAddr]) -> Self {
+    pub(crate) fn new(listen_addresses: &[SocketAddr]) -> Self {
         let listen_addresses = listen_addresses.iter().filter(|address| address.port() == DNS_PORT);
         Self {
             servers: HostNameServers::bypass_stub(),
@@ -43,7 +43,7 @@ impl Forwarder {
     }
 
     /// Forwards the query and returns the first upstream response.
-    pub(super) async fn forward(&self, query: &[u8], is_tcp: bool) -> Option<Vec<u8>> {
+    pub(crate) async fn forward(&self, query: &[u8], is_tcp: bool) -> Option<Vec<u8>> {
         let key = dedup_key(query, is_tcp);
         let (sender, outcome) = watch::channel(None);
         let pending = match self.in_flight().entry(key.clone()) {

@@ -24,7 +24,7 @@ const IO_TIMEOUT: Duration = Duration::from_secs(10);
 const ERROR_BACKOFF: Duration = Duration::from_millis(100);
 
 /// Accepts and serves TCP connections.
-pub(super) async fn serve(listener: TcpListener, server: Arc<Server>) {
+pub(crate) async fn serve(listener: TcpListener, server: Arc<Server>) {
     // Dropping this future aborts all connection tasks.
     let mut connections = JoinSet::new();
     let mut oldest_first: VecDeque<AbortHandle> = VecDeque::new();

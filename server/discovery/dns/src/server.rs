@@ -7,10 +7,10 @@ use std::pin::Pin;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
-use berth_access::CallingContainer;
 use berth_dns_protocol::{error_response, nxdomain_for_local_ptr_query};
 use berth_futures::boxed;
 use berth_sdk::EtcdClient;
+use berth_wire::access::CallingContainer;
 use hickory_resolver::proto::op::ResponseCode;
 use tokio::runtime::Handle;
 use tokio::sync::OnceCell;
@@ -21,12 +21,12 @@ use super::answer::{QueryContext, QueryOutcome, answer_query};
 use super::forwarder::Forwarder;
 use super::hosts::HostnameCache;
 use super::zone::Zone;
-use crate::catalog::{Reader, Who};
-use crate::services::{SharedServiceCache, load_services_once, sync_service_cache};
+use berth_services::catalog::{Reader, Who};
+use berth_services::services::{SharedServiceCache, load_services_once, sync_service_cache};
 
 /// Maximum query size in bytes. A larger datagram is truncated and fails to parse; a larger TCP query closes
 /// the connection.
-pub(super) const MAX_QUERY_BYTES: usize = 4096;
+pub(crate) const MAX_QUERY_BYTES: usize = 4096;
 
 /// How long the first query waits for the service cache to load. Later queries get SERVFAIL until it is loaded.
 const INITIAL_LOAD_TIMEOUT: Duration = Duration::from_secs(3);
@@ -45,7 +45,7 @@ pub trait ContainerNetworks: Debug + Send + Sync {
 
 /// Starts syncing the service cache on the first query, so that an unused DNS server puts no load on the store.
 #[derive(Debug)]
-pub(super) struct LazyCacheSync {
+pub(crate) struct LazyCacheSync {
     store: Option<EtcdClient>,
     started: OnceCell<()>,
     /// The sync task, aborted on drop.
@@ -54,7 +54,7 @@ pub(super) struct LazyCacheSync {
 
 impl LazyCacheSync {
     /// Creates a `LazyCacheSync` that starts syncing the service cache from `store` on the first DNS query.
-    pub(super) fn on_first_query(store: EtcdClient) -> Self {
+    pub(crate) fn on_first_query(store: EtcdClient) -> Self {
         Self {
             store: Some(store),
             started: OnceCell::new(),
@@ -63,7 +63,7 @@ impl LazyCacheSync {
     }
 
     /// Creates a no-op `LazyCacheSync`, for a service cache that another task already keeps up to date.
-    pub(super) fn synced_externally() -> Self {
+    pub(crate) fn synced_externally() -> Self {
         Self {
             store: None,
             started: OnceCell::new_with(Some(())),
@@ -85,7 +85,7 @@ impl LazyCacheSync {
 
 /// Who sent a query to a DNS port.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Sender {
+pub(crate) enum Sender {
     Host,
     Container(Arc<CallingContainer>),
     OtherMachine,
@@ -102,25 +102,25 @@ impl Sender {
 }
 
 #[derive(Debug)]
-pub(super) struct Server {
-    pub(super) cache_sync: LazyCacheSync,
-    pub(super) services: SharedServiceCache,
-    pub(super) zone: Arc<Zone>,
-    pub(super) forwarder: Forwarder,
-    pub(super) hosts: Arc<HostnameCache>,
-    pub(super) runtime: Handle,
+pub(crate) struct Server {
+    pub(crate) cache_sync: LazyCacheSync,
+    pub(crate) services: SharedServiceCache,
+    pub(crate) zone: Arc<Zone>,
+    pub(crate) forwarder: Forwarder,
+    pub(crate) hosts: Arc<HostnameCache>,
+    pub(crate) runtime: Handle,
     /// The local container networks, used to recognize queries from containers.
-    pub(super) containers: Arc<OnceLock<Box<dyn ContainerNetworks>>>,
+    pub(crate) containers: Arc<OnceLock<Box<dyn ContainerNetworks>>>,
 }
 
 impl Server {
     /// Version of the service cache. Cached responses are valid until it changes.
-    pub(super) fn service_cache_version(&self) -> u64 {
+    pub(crate) fn service_cache_version(&self) -> u64 {
         self.services.version()
     }
 
     /// Identifies the sender of a query that was sent to `local_ip`.
-    pub(super) fn sender(&self, from: IpAddr, local_ip: IpAddr) -> Sender {
+    pub(crate) fn sender(&self, from: IpAddr, local_ip: IpAddr) -> Sender {
         let address = from.to_canonical();
         if address.is_loopback() || address == local_ip.to_canonical() {
             return Sender::Host;
@@ -150,7 +150,7 @@ impl Server {
 
     /// Builds a UDP response from the cache alone. Returns `None` if a lookup or forwarding is needed, or the
     /// message is not a query.
-    pub(super) fn response_from_cache(
+    pub(crate) fn response_from_cache(
         &self,
         query: &[u8],
         sender: &Sender,
@@ -163,14 +163,14 @@ impl Server {
     }
 
     /// Whether the initial attempt to load the services has finished.
-    pub(super) fn is_ready(&self) -> bool {
+    pub(crate) fn is_ready(&self) -> bool {
         self.cache_sync.started.initialized()
     }
 
     /// The slow path, which may resolve hostnames or forward the query. Only queries from this host and its
     /// containers are forwarded, so this is not an open resolver. `local_ip` is the query's destination
     /// address.
-    pub(super) async fn answer(
+    pub(crate) async fn answer(
         &self,
         query: &[u8],
         is_tcp: bool,
@@ -220,13 +220,13 @@ impl Server {
     }
 
     /// Stops syncing the service cache before the store shuts down.
-    pub(super) fn stop(&self) {
+    pub(crate) fn stop(&self) {
         let mut task = self.cache_sync.task.lock().unwrap_or_else(PoisonError::into_inner);
         task.abort_all();
     }
 
     /// Spawns query handling that has to wait, such as forwarding or a hostname lookup, on the Tokio runtime.
-    pub(super) fn spawn(&self, work: impl Future<Output = ()> + Send + 'static) {
+    pub(crate) fn spawn(&self, work: impl Future<Output = ()> + Send + 'static) {
         self.runtime.spawn(boxed(work));
     }
 }

@@ -3,8 +3,8 @@
 use berth_wire::network::{Cidr, OverlayAddress, Reach};
 
 use super::*;
-use crate::network::Network;
-use crate::reachability::own_network_namespace_id;
+use berth_services::network::Network;
+use berth_services::reachability::own_network_namespace_id;
 
 /// Name, own address, and published address if any. Names that start with `near` are on host 1.
 const CONTAINERS: [(&str, &str, &str); 9] = [

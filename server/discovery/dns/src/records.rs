@@ -11,8 +11,8 @@ use hickory_resolver::proto::rr::{DNSClass, Name, RData, Record, RecordType};
 
 use super::answer::{QueryContext, RECORD_TTL_SECS, soa_record};
 use super::txt;
-use crate::catalog::{Address, Caller, Entry, Hidden, Meaning};
-use crate::services::{Endpoint, Host, InstanceInfo, RoundRobinCounters, Services};
+use berth_services::catalog::{Address, Caller, Entry, Hidden, Meaning};
+use berth_services::services::{Endpoint, Host, InstanceInfo, RoundRobinCounters, Services};
 
 /// Maximum PTR records per address. A host with published ports can have any number of names.
 const MAX_PTR_RECORDS: usize = 8;
@@ -22,7 +22,7 @@ const NEAR: &[u8] = b"near";
 
 /// The result of looking up a name.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum LookupResult {
+pub(crate) enum LookupResult {
     /// The name exists, but may have no records of the requested type.
     Records {
         answers: Vec<Record>,
@@ -38,7 +38,7 @@ pub(super) enum LookupResult {
     ResolveHosts(Vec<Name>),
 }
 
-pub(super) fn find_records(services: Option<&Services>, query: &Query, context: &QueryContext<'_>) -> LookupResult {
+pub(crate) fn find_records(services: Option<&Services>, query: &Query, context: &QueryContext<'_>) -> LookupResult {
     if query.query_class != DNSClass::IN {
         return LookupResult::Forward;
     }
