@@ -9,7 +9,7 @@ use berth_relay::{Port, RelaySlots};
 use berth_sdk::EtcdClient;
 use berth_services::ambassador::{Ambassador, PortRule, Route, TargetService, Tunnel};
 use berth_services::announce::services_directory;
-use berth_services::services::{SharedServiceCache, load_instances_once};
+use berth_services::registrations::{SharedServiceCache, load_instances_once};
 use berth_wire::message::shell_word;
 use tokio::net::{TcpListener, UdpSocket};
 

@@ -17,7 +17,7 @@ use crate::settings::RegistrationSettings;
 use berth_services::announce::{Announcer, KeysAtShutdown, RegisteredKeys, engine_url};
 use berth_services::follow::IDLE_CONNECTION_TIMEOUT;
 use berth_services::reachability::own_network_namespace_id;
-use berth_services::services::SharedServiceCache;
+use berth_services::registrations::SharedServiceCache;
 use berth_wire::registration::Registrations;
 
 /// File in the engine's data directory that lists the store keys registered for its containers.

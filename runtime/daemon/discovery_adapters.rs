@@ -5,7 +5,7 @@ use std::sync::Arc;
 use berth_engine::{Engine, RegistrationAcker};
 use berth_keys_socket::KeysServer;
 use berth_services::announce::SyncObserver;
-use berth_services::services::LocalContainers;
+use berth_services::registrations::LocalContainers;
 use berth_wire::registration::Registrations;
 use tokio::sync::watch;
 

@@ -11,7 +11,7 @@ use berth_sdk::EtcdClient;
 use berth_services::ambassador::{PortRule, Route, RouteTimeouts, TargetService, proxy_port_until_dropped};
 use berth_services::announce::services_directory;
 use berth_services::catalog::{Reader, Who};
-use berth_services::services::{SharedServiceCache, sync_service_cache};
+use berth_services::registrations::{SharedServiceCache, sync_service_cache};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 

@@ -22,7 +22,7 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use crate::services::{SharedServiceCache, sync_service_cache};
+use crate::registrations::{SharedServiceCache, sync_service_cache};
 pub use balancer::{BackendAddress, PortRule, TargetService};
 pub use route::{Route, RouteTimeouts};
 pub use tunnel::Tunnel;

@@ -56,7 +56,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::follow::{RELIST_INTERVAL, ResumableWatch};
 use crate::layout::RegistryLayout;
-use crate::services::SharedServiceCache;
+use crate::registrations::SharedServiceCache;
 use diff::{DesiredKeys, plan_writes, released_primary_keys};
 use documents::instance_documents;
 pub use documents::{

@@ -19,7 +19,7 @@ pub use address::Address;
 pub use caller::{Caller, Reader, Who};
 pub use names::{Meaning, qualified_name, splits};
 
-use crate::services::{Endpoint, InstanceInfo, LastWrite, Services};
+use crate::registrations::{Endpoint, InstanceInfo, LastWrite, Services};
 
 /// One port of one instance, as a caller gets it.
 #[derive(Debug)]

@@ -12,4 +12,4 @@ pub mod key_count;
 pub mod layout;
 pub mod network;
 pub mod reachability;
-pub mod services;
+pub mod registrations;

@@ -9,7 +9,7 @@ use berth_wire::network::{OverlayAddress, Reach, Transport};
 use tokio::sync::watch;
 
 use crate::announce::SHORT_ID_LEN;
-use crate::services::{Endpoint, Host};
+use crate::registrations::{Endpoint, Host};
 
 static CURRENT: LazyLock<watch::Sender<Option<Arc<Network>>>> = LazyLock::new(watch::Sender::default);
 static VERSION: AtomicU64 = AtomicU64::new(0);

@@ -25,7 +25,7 @@ use crate::terminal::{StopSignals, print_diagnostic};
 use berth_services::announce::{CHANGE_LOG_SUBDIR, services_directory};
 use berth_services::endpoints::INSTANCES_DIR;
 use berth_services::follow::{Debounce, DirectoryWatcher};
-use berth_services::services::check_quorum;
+use berth_services::registrations::check_quorum;
 use departures::{LostInstance, LostInstanceTracker};
 use routes::{RouteProblem, RouteTracker};
 

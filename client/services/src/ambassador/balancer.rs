@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep_until};
 
 use super::tunnel::ContainerPort;
 use crate::catalog::{Entry, Hidden, Reader, Who};
-use crate::services::{Endpoint, Host, SharedServiceCache};
+use crate::registrations::{Endpoint, Host, SharedServiceCache};
 
 /// How long an instance is deprioritized after a failed connection attempt.
 const FAILURE_COOLDOWN: Duration = Duration::from_secs(5);

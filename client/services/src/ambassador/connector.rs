@@ -14,7 +14,7 @@ use super::balancer::{BackendAddress, ConnectionGuard};
 use super::route::Route;
 use super::stats::increment;
 use super::tunnel::{ContainerPort, TunnelError};
-use crate::services::Host;
+use crate::registrations::Host;
 
 /// Connect timeout per instance, after which the next is tried. A dead host never responds.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);

@@ -16,7 +16,7 @@ use tokio::time::timeout;
 use super::balancer::{BackendAddress, ConnectionGuard};
 use super::route::Route;
 use super::stats::increment;
-use crate::services::Host;
+use crate::registrations::Host;
 
 /// Timeout for resolving a service instance's hostname. Kept short because the lookup blocks the port's other
 /// UDP clients.

@@ -8,7 +8,7 @@ use berth_relay::SlotPool;
 use super::balancer::{Balancer, TargetService};
 use super::stats::{RouteStats, increment};
 use super::tunnel::Tunnel;
-use crate::services::SharedServiceCache;
+use crate::registrations::SharedServiceCache;
 
 /// Connect and drain timeouts for one proxied port.
 #[derive(Debug, Clone, Copy)]

@@ -14,7 +14,7 @@ use tokio::time::{sleep, timeout};
 
 use super::key_cache::ContainerKeys;
 use super::{INSTANCES_SUBDIR, SHORT_ID_LEN};
-use crate::services::SharedServiceCache;
+use crate::registrations::SharedServiceCache;
 
 /// How long the store may lack a change.
 const STORE_TIMEOUT: Duration = Duration::from_millis(500);

@@ -4,7 +4,7 @@ use std::fmt;
 use std::net::{IpAddr, SocketAddr};
 
 use super::{Caller, Hidden, Reader};
-use crate::services::{Endpoint, Host};
+use crate::registrations::{Endpoint, Host};
 
 /// Where a caller connects.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -13,7 +13,8 @@ pub struct Address {
     pub host: Host,
     /// The port there.
     pub port: u16,
-    /// The container's own address, if it is not the registered one and the caller reaches it. There it has its own port.
+    /// The container's own address, if it is not the registered one and the caller reaches it. There it has its own
+    /// port.
     pub own: Option<IpAddr>,
 }
 

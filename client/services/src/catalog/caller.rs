@@ -6,7 +6,7 @@ use std::sync::Arc;
 use berth_wire::access::{CallingContainer, LocalEngine};
 
 use crate::network::{self, Client, Network};
-use crate::services::{InstanceInfo, LocalContainers, SharedServiceCache};
+use crate::registrations::{InstanceInfo, LocalContainers, SharedServiceCache};
 
 /// The protocol of a lookup.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -8,7 +8,7 @@ use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Caller, Reader};
-use crate::services::{Endpoint, InstanceInfo, Services, is_service_name};
+use crate::registrations::{Endpoint, InstanceInfo, Services, is_service_name};
 
 /// What a name means to a caller. It changes with the first and the last instance of a project.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -93,7 +93,8 @@ fn prefix_for<'i>(instance: &'i InstanceInfo, stored: &str) -> Option<&'i str> {
     project.filter(|project| !is_qualified(project, &instance.container, stored))
 }
 
-/// The instance's project, if `name`, which is `PROJECT_STORED`, is an alias of it. A stack's task is stored under both.
+/// The instance's project, if `name`, which is `PROJECT_STORED`, is an alias of it. A stack's task is stored under
+/// both.
 pub(super) fn alias_prefix<'i>(instance: &'i InstanceInfo, project: &str, stored: &str, name: &str) -> Option<&'i str> {
     prefix_for(instance, stored)
         .filter(|its| its.eq_ignore_ascii_case(project) && !is_called(&instance.container, name))

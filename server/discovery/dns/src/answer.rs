@@ -10,7 +10,7 @@ use super::hosts::HostnameCache;
 use super::records::{LookupResult, find_records};
 use super::zone::Zone;
 use berth_services::catalog::Caller;
-use berth_services::services::Services;
+use berth_services::registrations::Services;
 
 /// TTL in seconds for both positive and negative responses. Zero, so that clients see changes immediately.
 pub(crate) const RECORD_TTL_SECS: u32 = 0;

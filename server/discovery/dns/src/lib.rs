@@ -28,7 +28,7 @@ use tokio::task::JoinSet;
 use answer::{QueryContext, QueryOutcome, answer_query};
 use berth_services::announce::services_directory;
 use berth_services::catalog::{Reader, Who};
-use berth_services::services::{SharedServiceCache, sync_service_cache};
+use berth_services::registrations::{SharedServiceCache, sync_service_cache};
 use forwarder::Forwarder;
 use hosts::HostnameCache;
 pub use server::{ContainerNetworks, NetworkMatcher};

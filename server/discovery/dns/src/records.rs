@@ -12,7 +12,7 @@ use hickory_resolver::proto::rr::{DNSClass, Name, RData, Record, RecordType};
 use super::answer::{QueryContext, RECORD_TTL_SECS, soa_record};
 use super::txt;
 use berth_services::catalog::{Address, Caller, Entry, Hidden, Meaning};
-use berth_services::services::{Endpoint, Host, InstanceInfo, RoundRobinCounters, Services};
+use berth_services::registrations::{Endpoint, Host, InstanceInfo, RoundRobinCounters, Services};
 
 /// Maximum PTR records per address. A host with published ports can have any number of names.
 const MAX_PTR_RECORDS: usize = 8;

@@ -22,7 +22,7 @@ use super::forwarder::Forwarder;
 use super::hosts::HostnameCache;
 use super::zone::Zone;
 use berth_services::catalog::{Reader, Who};
-use berth_services::services::{SharedServiceCache, load_services_once, sync_service_cache};
+use berth_services::registrations::{SharedServiceCache, load_services_once, sync_service_cache};
 
 /// Maximum query size in bytes. A larger datagram is truncated and fails to parse; a larger TCP query closes
 /// the connection.

@@ -9,7 +9,7 @@ use hickory_resolver::proto::rr::{RData, Record, RecordType};
 
 use super::answer::RECORD_TTL_SECS;
 use berth_services::catalog::Caller;
-use berth_services::services::{InstanceInfo, Services};
+use berth_services::registrations::{InstanceInfo, Services};
 
 /// DNS label of the TXT record that reports the service cache's status. It cannot collide with a service,
 /// whose name never starts with an underscore.

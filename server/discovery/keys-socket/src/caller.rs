@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use berth_access::{CallingContainer, MaintenanceRequest, SelfRegistrations, StoreConnector, audit};
 use berth_sdk::EtcdClient;
-use berth_services::services::SharedServiceCache;
+use berth_services::registrations::SharedServiceCache;
 use berth_wire::access::ClientInfo;
 use berth_wire::registration::Registrations;
 use tokio::sync::{Notify, Semaphore, mpsc, watch};

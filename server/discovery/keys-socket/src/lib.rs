@@ -36,7 +36,7 @@ use berth_access::{CallingContainer, KeysSocketServer, SelfRegistrations, StoreC
 use berth_futures::boxed;
 use berth_sdk::EtcdClient;
 use berth_services::follow::IDLE_CONNECTION_TIMEOUT;
-use berth_services::services::SharedServiceCache;
+use berth_services::registrations::SharedServiceCache;
 use berth_wire::registration::Registrations;
 use tokio::sync::watch;
 use tokio::task::JoinSet;

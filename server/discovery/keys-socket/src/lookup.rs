@@ -7,7 +7,7 @@ use berth_sdk::{GetOptions, KeysCall};
 use berth_services::announce::{CHANGE_LOG_SUBDIR, parse_endpoint_key};
 use berth_services::catalog::{Reader, Who, splits};
 use berth_services::follow::{KeyValueMap, collect_values, index_from_not_found_error};
-use berth_services::services::{Services, is_registration, is_service_name, load_earlier_deletions};
+use berth_services::registrations::{Services, is_registration, is_service_name, load_earlier_deletions};
 use berth_wire::etcd::{Event, Node};
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use berth_access::CallingContainer;
 use berth_services::announce::{SHORT_ID_LEN, engine_registers, parse_endpoint_key};
-use berth_services::services::is_service_name;
+use berth_services::registrations::is_service_name;
 use berth_wire::etcd::{Event, Node};
 use berth_wire::registration::{InstanceState, Registration, Registrations, SelfRegisteredPort};
 use bytes::Bytes;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use berth_access::{CallingContainer, LocalEngine};
-use berth_services::services::{LocalContainers, SharedServiceCache};
+use berth_services::registrations::{LocalContainers, SharedServiceCache};
 use tokio::sync::watch;
 
 #[derive(Debug, Default)]

@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Instant;
 
 use berth_services::announce::parse_endpoint_key;
-use berth_services::services::is_service_name;
+use berth_services::registrations::is_service_name;
 use berth_wire::access::is_within;
 use berth_wire::etcd::{Event, Node};
 

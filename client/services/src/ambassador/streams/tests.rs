@@ -13,7 +13,7 @@ use tokio::time::timeout;
 use super::*;
 use crate::ambassador::balancer::{PortRule, TargetService};
 use crate::ambassador::route::RouteTimeouts;
-use crate::services::SharedServiceCache;
+use crate::registrations::SharedServiceCache;
 
 /// A generous timeout that passing tests never reach.
 const TIMEOUT: Duration = Duration::from_secs(30);

@@ -14,7 +14,7 @@ use tokio::sync::watch;
 
 use super::*;
 use berth_services::catalog::{Reader, Who};
-use berth_services::services::{LocalContainers, SharedServiceCache};
+use berth_services::registrations::{LocalContainers, SharedServiceCache};
 
 /// An engine whose containers reach what a function says, given their ID.
 #[derive(Debug)]

@@ -8,7 +8,7 @@ use std::time::Duration;
 use berth_services::announce::{
     InstanceDocument, STATE_HEALTHY, STATE_IGNORED, engine_registers, hostname, is_exposed_as, own_documents,
 };
-use berth_services::services::{InstanceInfo, Services, is_service_name};
+use berth_services::registrations::{InstanceInfo, Services, is_service_name};
 use berth_wire::registration::details::{CheckState, CheckStatus, Details, maintenance_reason};
 use berth_wire::registration::{RegisteredPort, Registration, SelfRegisteredPort};
 use bytes::Bytes;

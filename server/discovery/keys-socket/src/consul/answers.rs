@@ -11,7 +11,7 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use berth_access::CallingContainer;
 use berth_services::catalog::{Reader, Who};
-use berth_services::services::{Services, SharedServiceCache, is_service_name};
+use berth_services::registrations::{Services, SharedServiceCache, is_service_name};
 use bytes::Bytes;
 use http::{HeaderName, HeaderValue};
 use tokio::time::{sleep, sleep_until, timeout};

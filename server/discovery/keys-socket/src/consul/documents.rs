@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::net::Ipv6Addr;
 
-use berth_services::services::InstanceInfo;
+use berth_services::registrations::InstanceInfo;
 use berth_wire::registration::details::{CheckState, CheckStatus, NODE_MAINTENANCE_ID, TaggedAddress};
 use serde::Serialize;
 

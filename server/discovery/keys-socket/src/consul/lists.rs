@@ -5,7 +5,7 @@ use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::time::Instant;
 
 use berth_services::catalog::{Caller, Entry, Pending};
-use berth_services::services::{Endpoint, Host, Services};
+use berth_services::registrations::{Endpoint, Host, Services};
 use berth_wire::registration::details::CheckStatus;
 use bytes::Bytes;
 

@@ -5,7 +5,7 @@ mod agreement;
 use std::sync::Arc;
 
 use berth_access::CallingContainer;
-use berth_services::services::{SharedServiceCache, listing_of};
+use berth_services::registrations::{SharedServiceCache, listing_of};
 use berth_wire::etcd::Node;
 use serde_json::json;
 

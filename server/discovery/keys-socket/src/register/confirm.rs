@@ -5,7 +5,7 @@ use std::time::Duration;
 use berth_sdk::{GetOptions, SdkError};
 use berth_services::announce::{ports_under_all_names, self_document_key};
 use berth_services::error_codes::KEY_NOT_FOUND;
-use berth_services::services::{Endpoint, Host, Services};
+use berth_services::registrations::{Endpoint, Host, Services};
 use berth_wire::registration::{Registration, SelfRegisteredPort};
 use tokio::time::{sleep, timeout};
 

@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 
 use berth_services::error_codes::{COMPARE_FAILED, KEY_EXISTS};
-use berth_services::services::is_service_name;
+use berth_services::registrations::is_service_name;
 use berth_wire::access::MAX_TTL_SECONDS;
 use http::{Method, StatusCode};
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use berth_services::catalog::{Entry, Meaning, Pending};
-use berth_services::services::{InstanceInfo, LastWrite, Services};
+use berth_services::registrations::{InstanceInfo, LastWrite, Services};
 use berth_wire::access::is_within;
 use berth_wire::etcd::{Event, Node};
 use berth_wire::maps::CollectMap as _;

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use berth_services::catalog::{Caller, Entry, Meaning};
-use berth_services::services::Services;
+use berth_services::registrations::Services;
 
 /// The service cache, and the container that reads it.
 pub(crate) struct Source<'a> {

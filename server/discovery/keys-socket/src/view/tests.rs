@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering;
 use berth_access::CallingContainer;
 use berth_sdk::KeyAnswer;
 use berth_services::catalog::{Reader, Who};
-use berth_services::services::SharedServiceCache;
+use berth_services::registrations::SharedServiceCache;
 
 use super::*;
 use crate::test_engine::TestEngine;

@@ -85,7 +85,7 @@ impl Services {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::services::SharedServiceCache;
+    use crate::registrations::SharedServiceCache;
 
     #[test]
     fn a_lookup_waits_until_a_listing_lacks_the_document() {
