@@ -18,7 +18,6 @@
 //! descendants.
 
 mod guard;
-mod process_tree;
 mod signals;
 mod termination;
 
@@ -31,6 +30,8 @@ use std::os::unix::process::CommandExt;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
+use berth_linux::identity::OWN_EXECUTABLE;
+use berth_linux::process_tree;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use rustix::net::{
@@ -105,7 +106,7 @@ impl Child {
             nix::sys::prctl::set_child_subreaper(true)?;
         }
         let variables = variables.iter().map(|(name, value)| (name, value));
-        let mut guard = Command::new("/proc/self/exe");
+        let mut guard = Command::new(OWN_EXECUTABLE);
         guard.arg0("berth").arg(GUARD_SUBCOMMAND).arg(program).args(args);
         let process = guard.envs(variables).stdin(Stdio::from(theirs)).spawn();
         // Drop the `Command` to close our copy of the child's end of the socket, so that we see EOF when the

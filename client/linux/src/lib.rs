@@ -1,7 +1,9 @@
-//! Unprivileged, container-independent netlink support: messages, sockets and route lookups. The executor
-//! builds its requests with it, and service discovery uses it to check whether an address is reachable.
+//! What the client can do only on Linux: netlink, and all that reads `/proc`. A build for macOS leaves this crate out,
+//! so each of its users in `client/` says what happens without it.
 #![forbid(unsafe_code)]
 
-pub mod message;
-pub mod route_lookup;
-pub mod socket;
+pub mod files;
+pub mod identity;
+pub mod netlink;
+pub mod process_tree;
+pub mod systemd;

@@ -1,17 +1,15 @@
 //! Checks whether a container's registered address is reachable from this host. A bridge address is only
 //! valid on its own host; elsewhere it may be unroutable or belong to another container.
 
-use std::net::Ipv4Addr;
-use std::os::unix::fs::MetadataExt;
-use std::sync::OnceLock;
+#[cfg(target_os = "linux")]
+mod routes;
 
-use berth_linux::route_lookup::{RouteKind, routes_to};
-
-/// The boot ID: changes on every boot and is shared by all processes on the same kernel.
-pub(crate) const BOOT_ID_PATH: &str = "/proc/sys/kernel/random/boot_id";
-
-/// The `/proc` link to this process's network namespace.
-const NETNS_PATH: &str = "/proc/self/ns/net";
+#[cfg(target_os = "linux")]
+pub(crate) use berth_linux::identity::boot_id;
+#[cfg(target_os = "linux")]
+pub use routes::{bridge_reachability, is_local_or_bridge_address, own_network_namespace_id};
+#[cfg(not(target_os = "linux"))]
+pub use without_routes::*;
 
 /// Whether this host can connect to a service instance at its registered address.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -26,87 +24,35 @@ pub enum Reachability {
     Shadowed,
 }
 
-/// Globally unique ID of this process's network namespace, as `BOOT_ID:INODE`; empty if `/proc` is unavailable.
-pub fn own_network_namespace_id() -> &'static str {
-    static OWN_NAMESPACE_ID: OnceLock<String> = OnceLock::new();
-    OWN_NAMESPACE_ID.get_or_init(|| {
-        let kernel = std::fs::read_to_string(BOOT_ID_PATH).ok();
-        let namespace = std::fs::metadata(NETNS_PATH).ok();
-        kernel.zip(namespace).map_or_else(String::new, |(kernel, namespace)| {
-            format!("{}:{}", kernel.trim(), namespace.ino())
-        })
-    })
-}
-
-/// Checks whether this host can reach each of `addresses`, which are on a bridge in the network namespace
-/// `network`. Results are in input order.
-pub fn bridge_reachability(network: &str, addresses: &[Ipv4Addr]) -> Vec<Reachability> {
-    let own = own_network_namespace_id();
-    if network.is_empty() || own.is_empty() || network == own || addresses.is_empty() {
-        return vec![Reachability::Reachable; addresses.len()];
-    }
-    match routes_to(addresses) {
-        Ok(routes) => routes
-            .into_iter()
-            .map(|route| classify_route(route, network, own))
-            .collect(),
-        Err(error) => {
-            tracing::debug!(%error, "cannot look up routes to containers on other hosts");
-            vec![Reachability::Reachable; addresses.len()]
-        }
-    }
-}
-
-/// Whether an address belongs to this host or to one of its container bridges.
-pub fn is_local_or_bridge_address(address: Ipv4Addr) -> bool {
-    routes_to(&[address]).is_ok_and(|routes| matches!(routes.as_slice(), [RouteKind::Bridge | RouteKind::Local]))
-}
-
-fn classify_route(route: RouteKind, network: &str, own: &str) -> Reachability {
-    let kernel = |network: &str| network.split(':').next().map(str::to_owned);
-    match route {
-        RouteKind::Explicit => Reachability::Reachable,
-        RouteKind::Default => Reachability::NoRoute,
-        // A directly connected route on the same kernel means that this process runs in a container on the
-        // target's bridge.
-        RouteKind::OnLink if kernel(network) == kernel(own) => Reachability::Reachable,
-        RouteKind::Local | RouteKind::Bridge | RouteKind::OnLink => Reachability::Shadowed,
-    }
-}
-
 /// Explains why an instance is unreachable from this host, and how to fix it.
 pub fn unreachable_message(host: &str, address: &str) -> String {
     let host = if host.is_empty() { "its own host" } else { host };
     format!("only {host} reaches {address}: publish the port there, and give that engine --advertise-host")
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
+/// Another system has no containers of its own, and its routes are not asked. That is as on Linux without `/proc`.
+#[cfg(not(target_os = "linux"))]
+mod without_routes {
+    use std::net::Ipv4Addr;
 
-    #[test]
-    fn bridge_address_is_valid_only_on_its_own_host() {
-        let (own, neighbour, other) = ("a:1", "a:2", "b:1");
-        for (route, network, wanted) in [
-            (RouteKind::Bridge, other, Reachability::Shadowed),
-            (RouteKind::Bridge, neighbour, Reachability::Shadowed),
-            (RouteKind::Local, other, Reachability::Shadowed),
-            (RouteKind::Default, other, Reachability::NoRoute),
-            (RouteKind::Explicit, other, Reachability::Reachable),
-            (RouteKind::OnLink, other, Reachability::Shadowed),
-            (RouteKind::OnLink, neighbour, Reachability::Reachable),
-        ] {
-            assert_eq!(classify_route(route, network, own), wanted, "{route:?} {network}");
-        }
-        let address = [Ipv4Addr::new(192, 0, 2, 1)];
-        assert_eq!(
-            bridge_reachability(own_network_namespace_id(), &address),
-            [Reachability::Reachable]
-        );
-        assert_eq!(bridge_reachability("", &address), [Reachability::Reachable]);
-        assert_ne!(
-            bridge_reachability("b:1", &[Ipv4Addr::LOCALHOST]),
-            [Reachability::Reachable]
-        );
+    use super::Reachability;
+
+    pub(crate) fn boot_id() -> Option<String> {
+        None
+    }
+
+    /// Empty, as for any unknown namespace.
+    pub fn own_network_namespace_id() -> &'static str {
+        ""
+    }
+
+    /// Leaves it to a connection to find out.
+    pub fn bridge_reachability(_network: &str, addresses: &[Ipv4Addr]) -> Vec<Reachability> {
+        vec![Reachability::Reachable; addresses.len()]
+    }
+
+    /// Never.
+    pub fn is_local_or_bridge_address(_address: Ipv4Addr) -> bool {
+        false
     }
 }

@@ -9,6 +9,7 @@ use std::mem::MaybeUninit;
 use std::os::fd::{AsFd, OwnedFd};
 use std::process::exit;
 
+use berth_linux::process_tree;
 use berth_spawn::SignalsUnblockedCommand;
 use nix::errno::Errno;
 use nix::sys::signal::{SigSet, Signal, kill};
@@ -19,7 +20,7 @@ use rustix::net::{RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, SendFlag
 use rustix::process::{WaitOptions, wait};
 
 use super::termination::{GuardAction, TerminationState};
-use super::{CommandExit, GuardMessage, GuardReport, MAX_MESSAGE_BYTES, process_tree};
+use super::{CommandExit, GuardMessage, GuardReport, MAX_MESSAGE_BYTES};
 use crate::boot_time::BootTime;
 use crate::lease::Lease;
 use crate::terminal::print_diagnostic;

@@ -11,7 +11,7 @@ use berth_wire::maps::CollectMap as _;
 use serde::{Deserialize, Serialize};
 
 use super::known_keys::{KnownKeys, UnconfirmedWrite, WrittenKey};
-use crate::reachability::BOOT_ID_PATH;
+use crate::reachability::boot_id;
 
 /// Format version of the state file. Older Berth versions read only its `version` and `keys` fields.
 const STATE_FILE_VERSION: u32 = 1;
@@ -175,7 +175,7 @@ fn boot_path(path: &Path) -> PathBuf {
 }
 
 fn current_boot() -> Vec<u8> {
-    fs::read(BOOT_ID_PATH).unwrap_or_else(|_| b"unknown".to_vec())
+    boot_id().unwrap_or_else(|| "unknown".to_owned()).into_bytes()
 }
 
 fn append_journal_entries(path: &Path, lines: impl Iterator<Item = JournalEntry>) -> io::Result<()> {

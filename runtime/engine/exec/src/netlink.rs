@@ -19,10 +19,10 @@ use std::io::{self, BufRead, BufReader};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 
-use berth_linux::{message, route_lookup, socket};
+use berth_linux::netlink::{message, route_lookup, socket};
 use nix::sched::{CloneFlags, setns, unshare};
 
-pub use berth_linux::route_lookup::policy_table_for;
+pub use berth_linux::netlink::route_lookup::policy_table_for;
 pub use berth_plan::{Endpoint, Ipv6Endpoint};
 pub(crate) use block_gateways::{local_ipv4_addresses, set_block_gateways};
 pub use conntrack::flush_flows;

@@ -8,6 +8,7 @@ use std::process::{Command, Output, Stdio};
 use anyhow::{Context, anyhow, bail};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use berth_linux::identity::{OWN_EXECUTABLE, root_of};
 use berth_wire::cluster::{Machine, MachineDriver, SshAccess};
 use rustix::fs::{MemfdFlags, memfd_create};
 
@@ -181,7 +182,7 @@ impl<'a> Shell<'a> {
 
     /// Copies this program to the machine.
     pub(super) fn install(&self) -> anyhow::Result<()> {
-        let program = File::open("/proc/self/exe").context("cannot read berth's own executable")?;
+        let program = File::open(OWN_EXECUTABLE).context("cannot read berth's own executable")?;
         let output = self.run_script(&["install"], program.into())?;
         self.checked_stdout(&output).map(drop).map_err(|error| {
             if format!("{error}").contains("GLIBC") {
@@ -273,7 +274,7 @@ pub(super) fn scp(machines: &Machines, args: &MachineScpArgs) -> anyhow::Result<
         };
         let (user, name) = name.split_once('@').unwrap_or(("", name));
         match Shell::for_machine(machines.find_manageable(name)?)?.transport {
-            ShellTransport::Namespaces(pid) => files.push(format!("/proc/{pid}/root/{path}")),
+            ShellTransport::Namespaces(pid) => files.push(format!("{}/{path}", root_of(pid).display())),
             ShellTransport::Ssh(access) => {
                 command.args(ssh_options(access));
                 files.push(scp_uri(access, user, path));

@@ -1,14 +1,16 @@
 //! Where an export is written. An earlier export is replaced only by a complete one.
 
+#[cfg(not(target_os = "linux"))]
+mod files;
+
 use std::fs::{self, File};
 use std::io::{self, BufWriter, Seek as _, Write};
-use std::os::fd::AsRawFd as _;
 use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _, fchown};
 use std::path::{Path, PathBuf};
 
-use rustix::fs::{
-    AtFlags, CWD, FallocateFlags, Mode, OFlags, XattrFlags, fallocate, fremovexattr, fsetxattr, getxattr, linkat,
-};
+#[cfg(target_os = "linux")]
+use berth_linux::files;
+use rustix::fs::{Mode, OFlags, RawMode};
 use rustix::io::Errno;
 
 use super::{file_error, random_id};
@@ -40,9 +42,7 @@ fn link_chain(path: &Path) -> impl Iterator<Item = PathBuf> {
 
 /// Whether a path names an open descriptor of any process, as `/dev/stdout` and `/proc/1/fd/1` do.
 fn is_descriptor(path: &Path) -> bool {
-    link_chain(path)
-        .filter_map(|link| rustix::fs::statfs(link.with_file_name(".")).ok())
-        .any(|directory| directory.f_type == rustix::fs::PROC_SUPER_MAGIC)
+    link_chain(path).any(|link| files::has_descriptors(&link.with_file_name(".")))
 }
 
 /// Whether a path names standard output, which would lose its offset if it were opened again.
@@ -50,7 +50,7 @@ fn is_stdout(path: &Path) -> bool {
     match (rustix::fs::stat(path), rustix::fs::fstat(io::stdout())) {
         (Ok(file), Ok(own)) => is_descriptor(path) && (file.st_dev, file.st_ino) == (own.st_dev, own.st_ino),
         // `/proc` may not be mounted.
-        _ => link_chain(path).any(|link| link == Path::new("/proc/self/fd/1") || link == Path::new("/dev/fd/1")),
+        _ => link_chain(path).any(|link| files::STDOUT_PATHS.iter().any(|own| link == Path::new(own))),
     }
 }
 
@@ -68,11 +68,15 @@ impl Replacement {
     fn new(path: &Path, mode: u32) -> io::Result<Self> {
         let path = link_chain(path).last().unwrap_or_default();
         let temporary = path.with_file_name(format!(".berth-export-{:016x}", random_id()));
-        let flags = OFlags::TMPFILE | OFlags::RDWR | OFlags::CLOEXEC;
-        let create = |directory: PathBuf| rustix::fs::open(directory, flags, Mode::from_raw_mode(mode));
-        let unnamed = create(path.with_file_name(".")).or_else(|_| {
+        let new_mode = Mode::from_raw_mode(RawMode::try_from(mode).map_err(io::Error::other)?);
+
+        let unnamed = files::create_unnamed(&path.with_file_name("."), new_mode).or_else(|_| {
             // The file system has no unnamed files, as with NFS.
-            let mode = Mode::from_raw_mode(if path.exists() { 0o600 } else { mode });
+            let mode = if path.exists() {
+                Mode::RUSR | Mode::WUSR
+            } else {
+                new_mode
+            };
             rustix::fs::open(
                 &temporary,
                 OFlags::CREATE | OFlags::EXCL | OFlags::RDWR | OFlags::CLOEXEC,
@@ -80,8 +84,7 @@ impl Replacement {
             )
         });
         let unnamed = match unnamed {
-            Err(Errno::ACCESS | Errno::PERM | Errno::ROFS) if path.exists() => create(std::env::temp_dir())
-                .or_else(|_| rustix::fs::memfd_create("export", rustix::fs::MemfdFlags::CLOEXEC)),
+            Err(Errno::ACCESS | Errno::PERM | Errno::ROFS) if path.exists() => files::create_scratch(new_mode),
             beside => beside,
         };
         Ok(Self {
@@ -94,22 +97,16 @@ impl Replacement {
 
     /// Replaces whatever has the path now, atomically, with the same owner, mode and ACL.
     fn rename(&self) -> io::Result<()> {
-        const ACL: &str = "system.posix_acl_access";
         if let Ok(old) = self.path.symlink_metadata() {
             if old.nlink() != 1 || !old.is_file() {
                 return Err(io::ErrorKind::TooManyLinks.into());
             }
             fchown(&self.unnamed, Some(old.uid()), Some(old.gid()))?;
-            let mut acl = vec![0; 64 << 10];
-            match getxattr(&self.path, ACL, &mut acl[..]) {
-                Ok(length) => fsetxattr(&self.unnamed, ACL, &acl[..length], XattrFlags::empty())?,
-                Err(_) => fremovexattr(&self.unnamed, ACL).unwrap_or(()),
-            }
+            files::copy_acl(&self.path, &self.unnamed)?;
             self.unnamed.set_permissions(old.permissions())?;
         }
         if self.unnamed.metadata()?.nlink() == 0 {
-            let descriptor = format!("/proc/self/fd/{}", self.unnamed.as_raw_fd());
-            linkat(CWD, descriptor, CWD, &self.temporary, AtFlags::SYMLINK_FOLLOW)?;
+            files::link(&self.unnamed, &self.temporary)?;
         }
         fs::rename(&self.temporary, &self.path)
     }
@@ -118,15 +115,8 @@ impl Replacement {
     /// mixes two exports.
     fn overwrite(&mut self, mut target: File) -> io::Result<()> {
         target.lock()?;
-        match fallocate(
-            &target,
-            FallocateFlags::KEEP_SIZE,
-            0,
-            self.unnamed.metadata()?.len().max(1),
-        ) {
-            Ok(()) | Err(Errno::OPNOTSUPP) => target.set_len(0)?,
-            Err(error) => return Err(error.into()),
-        }
+        files::reserve(&target, self.unnamed.metadata()?.len())?;
+        target.set_len(0)?;
         self.unnamed.rewind()?;
         io::copy(&mut self.unnamed, &mut target)?;
         target.sync_all()
@@ -215,11 +205,11 @@ mod tests {
 
     #[test]
     fn descriptor_named_by_process_id_is_appended_to() {
+        use std::os::fd::AsRawFd as _;
+
         let mut log = tempfile::NamedTempFile::new().unwrap();
         log.write_all(b"old ").unwrap();
-        let path = fs::canonicalize("/proc/self/fd")
-            .unwrap()
-            .join(log.as_raw_fd().to_string());
+        let path = fs::canonicalize("/dev/fd").unwrap().join(log.as_raw_fd().to_string());
         let mut output = ExportOutput::open(Some(&path), 0o600).unwrap();
         output.write_line("new").unwrap();
         output.finish().unwrap();
@@ -227,6 +217,7 @@ mod tests {
     }
 
     #[test]
+    #[cfg(target_os = "linux")]
     fn write_errors_name_the_file() {
         let mut output = ExportOutput::open_file(Path::new("/dev/full"), 0o600).unwrap();
         output.write_line("buffered").unwrap();

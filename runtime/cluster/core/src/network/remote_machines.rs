@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::net::{Ipv4Addr, Ipv6Addr};
 
-use berth_linux::route_lookup::{RouteKind, routes_to};
+use berth_linux::netlink::route_lookup::{RouteKind, routes_to};
 use berth_wire::maps::CollectMap as _;
 
 /// The state's code in `/proc/net/tcp`.

@@ -449,7 +449,7 @@ pub(super) fn list_elements(socket: &mut Socket, table: &str, set: &str) -> io::
     Ok(parse_elements(&replies))
 }
 
-fn parse_elements(replies: &[berth_linux::socket::Reply]) -> Vec<Element> {
+fn parse_elements(replies: &[berth_linux::netlink::socket::Reply]) -> Vec<Element> {
     let mut found = Vec::new();
     for reply in replies {
         let list = reply

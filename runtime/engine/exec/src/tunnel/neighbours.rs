@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::io;
 use std::net::IpAddr;
 
-use berth_linux::message::read_u32;
+use berth_linux::netlink::message::read_u32;
 use berth_wire::network::{HostNetwork, Mode, host_mac};
 use libc::{
     NDA_DST, NDA_IFINDEX, NDA_LLADDR, NDA_PORT, NTF_SELF, NUD_PERMANENT, RTM_DELNEIGH, RTM_GETNEIGH, RTM_NEWNEIGH,

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::io;
 
-use berth_linux::message::read_u32;
+use berth_linux::netlink::message::read_u32;
 use berth_wire::network::{HostNetwork, MARK_BASE, MAX_HOST_NUMBER};
 use libc::{RTM_DELRULE, RTM_GETRULE, RTM_NEWRULE, RTPROT_KERNEL};
 

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::Ipv4Addr;
 
-use berth_linux::message::read_u32;
+use berth_linux::netlink::message::read_u32;
 use berth_wire::maps::CollectMap as _;
 use berth_wire::network::{Cidr, HostNetwork, MARK_BASE, changed_keys};
 use libc::{

@@ -7,7 +7,7 @@ use std::{fs, io};
 ///
 /// # Errors
 /// Fails if `/proc` is not mounted or belongs to another PID namespace.
-pub(super) fn descendants(root: u32) -> io::Result<Vec<i32>> {
+pub fn descendants(root: u32) -> io::Result<Vec<i32>> {
     if fs::read_link("/proc/self")?.to_str() != Some(std::process::id().to_string().as_str()) {
         return Err(io::Error::other("/proc belongs to another PID namespace"));
     }

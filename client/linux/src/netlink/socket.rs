@@ -13,7 +13,7 @@ use rustix::net::{
     AddressFamily, RecvFlags, SendFlags, SocketFlags, SocketType, bind, netlink, recv, send, socket_with, sockopt,
 };
 
-use crate::message::{HEADER_LEN, Message, parse_messages, read_u32};
+use super::message::{HEADER_LEN, Message, parse_messages, read_u32};
 
 /// Timeout for a netlink response. The kernel responds synchronously, so this only stops a bug from hanging a
 /// thread forever.

@@ -2,8 +2,8 @@
 
 use std::net::Ipv4Addr;
 
-use crate::message::{Message, find_attribute, read_string, read_u32};
-use crate::socket::{Family, Reply, Socket};
+use super::message::{Message, find_attribute, read_string, read_u32};
+use super::socket::{Family, Reply, Socket};
 
 /// Message type of a route description.
 pub const RTM_NEWROUTE: u16 = 24;
@@ -62,7 +62,8 @@ pub fn routes_to(addresses: &[Ipv4Addr]) -> std::io::Result<Vec<RouteKind>> {
     routes.collect()
 }
 
-/// The policy routing table that has the route to an address; `None` if that is the main or local one, or there is no route.
+/// The policy routing table that has the route to an address; `None` if that is the main or local one, or there is no
+/// route.
 #[must_use]
 pub fn policy_table_for(address: Ipv4Addr) -> Option<u32> {
     let replies = Socket::open(Family::Route).ok()?.get(lookup_request(address)).ok()?;
