@@ -1,15 +1,16 @@
 //! The daemon's commands. Each checks its flags, converts them into configurations, and passes those to `serve`.
 
 use anyhow::{Context, bail};
-use berth_cli::args::{AmbassadorArgs, EngineArgs, GlobalFlags, ProxyArgs, ServeArgs, StoreArgs};
+use berth_cli::args::{EngineArgs, GlobalFlags, ProxyArgs, ServeArgs, StoreArgs};
 use berth_cli::exit::{FAILED, Failure};
+use berth_cli::shutdown::ShutdownListener;
 use berth_cli::{CommandFuture, DaemonCommand, log};
-use berth_sdk::{EngineClient, EtcdClient};
+use berth_sdk::EtcdClient;
 
 use crate::cleanup::cleanup_only_start_gate;
 use crate::config::{self, FlagStyle, proxy, tls};
 use crate::container_keys::EngineStore;
-use crate::serve::{self, ShutdownListener};
+use crate::serve;
 use crate::{backup, demo, dns};
 
 /// Runs a command that the command line has parsed.
@@ -23,9 +24,6 @@ pub(crate) fn run(global: &GlobalFlags, command: DaemonCommand) -> CommandFuture
             DaemonCommand::Store(args) => run_store(*args).await,
             DaemonCommand::Engine(args) => run_engine(global, *args).await,
             DaemonCommand::Proxy(args) => run_proxy(global, &args).await,
-            DaemonCommand::Ambassador(store, remote, args) => {
-                run_ambassador(store, remote.map(|engine| *engine), &args).await
-            }
         };
         served.map(|()| 0).map_err(|error| Failure::new(FAILED, error))
     })
@@ -110,15 +108,9 @@ async fn run_proxy(global: &GlobalFlags, args: &ProxyArgs) -> anyhow::Result<()>
     serve::run_gateway(shutdown, proxy::config_from_args(global, args)?).await
 }
 
-/// Runs `berth ambassador`, which forwards connections to service instances.
-async fn run_ambassador(store: EtcdClient, remote: Option<EngineClient>, args: &AmbassadorArgs) -> anyhow::Result<()> {
-    let shutdown = init_logging_and_shutdown(false)?;
-    serve::run_ambassador(shutdown, store, config::ambassador_settings(args, remote)?).await
-}
-
 fn init_logging_and_shutdown(until_stdin_ends: bool) -> anyhow::Result<ShutdownListener> {
     log::init_stderr();
-    ShutdownListener::new(until_stdin_ends)
+    serve::listen_for_shutdown(until_stdin_ends)
 }
 
 fn require_root() -> anyhow::Result<()> {

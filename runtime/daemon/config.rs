@@ -6,14 +6,13 @@ mod userns;
 pub(crate) mod v3;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{SocketAddr, ToSocketAddrs};
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, bail};
-use berth_cli::args::{
-    AmbassadorArgs, DnsFlags, EngineApiTlsFlags, EngineFlags, GlobalFlags, ServeArgs, ServiceArg, StoreFlags,
-};
+pub(crate) use berth_cli::addresses::{has_ipv6, resolve_addresses};
+use berth_cli::args::{DnsFlags, EngineApiTlsFlags, EngineFlags, GlobalFlags, ServeArgs, StoreFlags};
 use berth_cli::log;
 use berth_dns::Zone;
 use berth_dns_protocol::{SrvDiscovery, write_dropped_query_metrics};
@@ -21,20 +20,13 @@ use berth_docker_api::{ApiConfig, FrontProcessUser, TcpConfig};
 use berth_engine::{EngineConfig, RegistryOptions};
 use berth_node::{ClientLimits, InitialCluster, LogLevel, LogLevelCallback, NodeConfig, NodeTls};
 use berth_sdk::EtcdClient;
-use berth_services::ambassador::RouteTimeouts;
 use berth_wire::docker::LogConfig;
 use berth_wire::log_options;
 use nix::unistd::{Group, User};
 
 use crate::config::tls::ListenerKind;
-use crate::settings::{
-    AmbassadorSettings, Deferred, DnsSettings, EngineSettings, ForwardedService, HostSettings, RegistrationSettings,
-    StoreSettings,
-};
+use crate::settings::{Deferred, DnsSettings, EngineSettings, HostSettings, RegistrationSettings, StoreSettings};
 use crate::version::{COMMIT, VERSION};
-
-/// A procfs file that exists only if the kernel supports IPv6.
-const IPV6_PROC_FILE: &str = "/proc/net/if_inet6";
 
 /// etcd's maximum election timeout, in milliseconds.
 const MAX_ELECTION_MS: u64 = 50_000;
@@ -233,32 +225,6 @@ fn check_cors(flag: &str, origins: &[String]) -> anyhow::Result<()> {
 fn address_uses_tls(text: &str, has_certificate: bool) -> bool {
     let text = text.trim();
     text.starts_with("https://") || (has_certificate && !text.contains("://"))
-}
-
-pub(crate) fn has_ipv6() -> bool {
-    Path::new(IPV6_PROC_FILE).exists()
-}
-
-/// Resolves `HOST:PORT`, or a URL as in etcd's flags.
-pub(crate) fn resolve_addresses(flag: &str, text: &str) -> anyhow::Result<Vec<SocketAddr>> {
-    let text = text.trim();
-    let rest = text.strip_prefix("http://").or_else(|| text.strip_prefix("https://"));
-    let plain = rest.unwrap_or(text).trim_end_matches('/');
-    // A bare port means all addresses, using one dual-stack socket if IPv6 is available.
-    let wildcard = if has_ipv6() { "[::]" } else { "0.0.0.0" };
-    let host_port = if plain.starts_with(':') {
-        format!("{wildcard}{plain}")
-    } else {
-        plain.to_owned()
-    };
-    let resolved: Vec<SocketAddr> = host_port
-        .to_socket_addrs()
-        .with_context(|| format!("{flag} {text:?}: it must be HOST:PORT"))?
-        .collect();
-    if resolved.is_empty() {
-        bail!("{flag} {text:?}: the host has no address");
-    }
-    Ok(resolved)
 }
 
 /// Resolves the comma-separated metrics addresses, each with whether it uses https.
@@ -489,48 +455,6 @@ pub(crate) fn dns_settings(flags: &DnsFlags, use_default: bool) -> anyhow::Resul
     })
 }
 
-pub(crate) fn ambassador_settings(
-    args: &AmbassadorArgs,
-    remote: Option<berth_sdk::EngineClient>,
-) -> anyhow::Result<AmbassadorSettings> {
-    let services = listen_addresses(args, remote.is_some())?
-        .into_iter()
-        .map(|(service, listen)| ForwardedService {
-            name: service.name.clone(),
-            port: service.port,
-            protocol: service.protocol,
-            listen: listen.map(str::to_owned),
-        });
-    Ok(AmbassadorSettings {
-        prefix: args.prefix.clone(),
-        services: services.collect(),
-        remote,
-        timeouts: RouteTimeouts {
-            connect: Duration::from_secs(args.wait.into()),
-            drain: Duration::from_secs(args.drain_time.into()),
-        },
-        max_connections: args.max_connections as usize,
-        metrics: args.metrics.clone(),
-    })
-}
-
-/// Pairs each service with its listen address, which is optional on a machine outside the cluster.
-fn listen_addresses(args: &AmbassadorArgs, is_remote: bool) -> anyhow::Result<Vec<(&ServiceArg, Option<&str>)>> {
-    let all = args
-        .services
-        .iter()
-        .map(|service| match (&service.listen, &args.listen) {
-            (Some(listen), None) => Ok((service, Some(listen.as_str()))),
-            (None, Some(listen)) if args.services.len() == 1 => Ok((service, Some(listen.as_str()))),
-            (None, None) if is_remote => Ok((service, None)),
-            (None, None) => bail!("{}: no listen address; use --listen HOST:PORT", service.name),
-            (Some(_), Some(_)) | (None, Some(_)) => {
-                bail!("--listen: it is for one service without an address of its own, NAME=HOST:PORT for several")
-            }
-        });
-    all.collect()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -539,18 +463,5 @@ mod tests {
     fn default_limits_are_those_of_the_store() {
         let flags = berth_cli::args::etcd::ParsedFlags::default().store_flags().unwrap();
         assert_eq!(client_limits(&flags), ClientLimits::default());
-    }
-
-    #[test]
-    fn parses_listen_addresses() {
-        let check = |text: &str| match resolve_addresses("--listen-client", text) {
-            Ok(resolved) => format!("{resolved:?}"),
-            Err(error) => error.to_string(),
-        };
-        assert_eq!(check("127.0.0.1:0"), "[127.0.0.1:0]");
-        assert_eq!(check("http://127.0.0.1:4001/"), "[127.0.0.1:4001]");
-        assert_eq!(check("[::1]:1"), "[[::1]:1]");
-        assert!(check(":2379").ends_with(":2379]"), "{}", check(":2379"));
-        assert_eq!(check("nonsense"), r#"--listen-client "nonsense": it must be HOST:PORT"#);
     }
 }

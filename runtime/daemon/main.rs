@@ -2,9 +2,7 @@
 //! the store and the engine together.
 #![forbid(unsafe_code)]
 
-mod ambassador;
 mod announcer_manager;
-mod applet;
 mod backup;
 mod cleanup;
 mod commands;
@@ -33,7 +31,7 @@ mod version;
 
 use std::ffi::OsString;
 
-use crate::applet::{Applet, select_applet};
+use berth_cli::applet::{Applet, select_applet};
 
 fn main() {
     berth_cli::version::set_commit(version::COMMIT);

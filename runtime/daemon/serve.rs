@@ -3,19 +3,13 @@
 use std::sync::Arc;
 
 use anyhow::Context;
-use berth_cli::exit::INTERRUPTED;
-use berth_cli::terminal::StopSignals;
+use berth_cli::shutdown::ShutdownListener;
 use berth_dns::DnsListeners;
 use berth_docker_api::{ApiConfig, Daemon};
 use berth_engine::{ClusterStartControl, EngineConfig, RemoteServices, ShutdownMode};
 use berth_keys_socket::KeysServer;
 use berth_node::{BootstrapError, Node, NodeConfig, NodeError, Proxy, ProxyConfig};
-use berth_sdk::EtcdClient;
-use nix::sys::resource::{Resource, getrlimit, setrlimit};
-use tokio::io::AsyncReadExt;
-use tokio::task::JoinHandle;
 
-use crate::ambassador;
 use crate::announcer_manager::AnnouncerManager;
 use crate::container_keys::{EngineStore, listen_for_consul};
 use crate::discovery_adapters::local_containers;
@@ -24,7 +18,7 @@ use crate::hosts::HostStore;
 use crate::inodes;
 use crate::links::StoreLinkResolver;
 use crate::self_signed::generate_self_signed;
-use crate::settings::{AmbassadorSettings, EngineSettings, HostSettings, StoreSettings};
+use crate::settings::{EngineSettings, HostSettings, StoreSettings};
 use crate::systemd;
 use crate::version::{COMMIT, VERSION};
 use berth_services::announce::KeysAtShutdown;
@@ -128,11 +122,18 @@ pub(crate) async fn run_engine(
     shutdown.defer_shutdown_during(stopping).await.and(run_result)
 }
 
+/// Takes the signals over from the handler that `main` has installed.
+pub(crate) fn listen_for_shutdown(until_stdin_ends: bool) -> anyhow::Result<ShutdownListener> {
+    let listener = ShutdownListener::new(until_stdin_ends)?;
+    berth_exec::stop_exiting_on_signals();
+    Ok(listener)
+}
+
 /// Runs a store member until shutdown. Logging must already be initialized.
 pub(crate) fn run_member_blocking(config: NodeConfig) -> anyhow::Result<()> {
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
     runtime.block_on(async {
-        let mut shutdown = ShutdownListener::new(false)?;
+        let mut shutdown = listen_for_shutdown(false)?;
         let node = start_node(&mut shutdown, config).await.map_err(with_etcd_flag_names)?;
         systemd::notify_ready();
         shutdown.requested().await;
@@ -141,24 +142,11 @@ pub(crate) fn run_member_blocking(config: NodeConfig) -> anyhow::Result<()> {
     })
 }
 
-/// Runs an ambassador until shutdown.
-pub(crate) async fn run_ambassador(
-    mut shutdown: ShutdownListener,
-    store: EtcdClient,
-    settings: AmbassadorSettings,
-) -> anyhow::Result<()> {
-    let ambassador = ambassador::start(store, &settings).await?;
-    systemd::notify_ready();
-    shutdown.requested().await;
-    shutdown.defer_shutdown_during(ambassador.shutdown()).await;
-    Ok(())
-}
-
 /// Runs a store proxy until shutdown. Logging must already be initialized.
 pub(crate) fn run_gateway_blocking(config: ProxyConfig) -> anyhow::Result<()> {
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
     runtime.block_on(async {
-        run_gateway(ShutdownListener::new(false)?, config)
+        run_gateway(listen_for_shutdown(false)?, config)
             .await
             .map_err(with_etcd_flag_names)
     })
@@ -181,20 +169,6 @@ pub(crate) async fn run_gateway(mut shutdown: ShutdownListener, config: ProxyCon
     shutdown.requested().await;
     shutdown.defer_shutdown_during(gateway.shutdown()).await;
     Ok(())
-}
-
-/// Raises the open-file limit. Each watcher, client and container uses a descriptor, so the default of 1024 is too low.
-fn raise_file_limit() {
-    let raised = getrlimit(Resource::RLIMIT_NOFILE).and_then(|(soft, hard)| {
-        if soft < hard {
-            setrlimit(Resource::RLIMIT_NOFILE, hard, hard)
-        } else {
-            Ok(())
-        }
-    });
-    if let Err(error) = raised {
-        tracing::warn!(%error, "cannot raise the open-file limit");
-    }
 }
 
 /// Whether startup failed because the `--discovery` cluster is already full.
@@ -329,76 +303,4 @@ impl RunningEngine {
         }
         self.daemon.shutdown(mode).await.context("stopping the engine")
     }
-}
-
-/// Tracks shutdown requests, from a signal or EOF on standard input.
-pub(crate) struct ShutdownListener {
-    signals: StopSignals,
-    stdin: Option<JoinHandle<()>>,
-    requested: bool,
-}
-
-impl ShutdownListener {
-    pub(crate) fn new(until_stdin_ends: bool) -> anyhow::Result<Self> {
-        raise_file_limit();
-        let signals = StopSignals::new()?;
-        berth_exec::stop_exiting_on_signals();
-        Ok(Self {
-            signals,
-            stdin: until_stdin_ends.then(|| berth_futures::spawn(wait_for_stdin_eof())),
-            requested: false,
-        })
-    }
-
-    /// Runs `work` to completion. The first shutdown signal is deferred; a second exits the process immediately.
-    async fn defer_shutdown_during<T>(&mut self, work: impl Future<Output = T>) -> T {
-        let mut work = std::pin::pin!(work);
-        loop {
-            tokio::select! {
-                done = &mut work => return done,
-                signal = self.signals.next() => {
-                    if std::mem::replace(&mut self.requested, true) {
-                        tracing::warn!(signal, "exiting immediately");
-                        std::process::exit(i32::from(INTERRUPTED));
-                    }
-                    tracing::info!(signal, "shutting down; signal again to exit immediately");
-                }
-            }
-        }
-    }
-
-    /// Awaits store or gateway startup, which may wait indefinitely for other members. Exits the process on a
-    /// shutdown signal, which is safe because startup tolerates a crash at any point.
-    async fn exit_on_signal_during<T>(&mut self, work: impl Future<Output = T>) -> T {
-        tokio::select! {
-            done = work => done,
-            signal = self.signals.next() => {
-                tracing::info!(signal, "exiting before startup completed");
-                std::process::exit(0)
-            }
-        }
-    }
-
-    /// Waits for a shutdown request.
-    async fn requested(&mut self) {
-        if self.requested {
-            return;
-        }
-        let reason = match &mut self.stdin {
-            None => self.signals.next().await,
-            Some(stdin) => tokio::select! {
-                signal = self.signals.next() => signal,
-                _ = stdin => "the end of standard input",
-            },
-        };
-        self.requested = true;
-        tracing::info!(reason, "shutting down");
-    }
-}
-
-/// Resolves on EOF on standard input.
-async fn wait_for_stdin_eof() {
-    let mut stdin = tokio::io::stdin();
-    let mut sink = [0; 256];
-    while let Ok(1..) = stdin.read(&mut sink).await {}
 }

@@ -9,7 +9,6 @@ use std::time::Duration;
 use berth_dns::Zone;
 use berth_engine::EngineConfig;
 use berth_node::NodeConfig;
-use berth_services::ambassador::RouteTimeouts;
 use berth_services::layout::RegistryLayout;
 
 /// A configuration that is built each time its server starts, because it resolves host names or reads the host's files.
@@ -89,30 +88,4 @@ pub(crate) struct DnsSettings {
     pub(crate) addresses: BTreeSet<SocketAddr>,
     /// Whether to listen on the default address, if that is free.
     pub(crate) uses_default_address: bool,
-}
-
-/// An ambassador.
-#[derive(Debug)]
-pub(crate) struct AmbassadorSettings {
-    /// The key under which containers are registered.
-    pub(crate) prefix: String,
-    pub(crate) services: Vec<ForwardedService>,
-    /// The engine that opens tunnels to containers, if the store is reached through ssh or a grant.
-    pub(crate) remote: Option<berth_sdk::EngineClient>,
-    pub(crate) timeouts: RouteTimeouts,
-    pub(crate) max_connections: usize,
-    /// `HOST:PORT`.
-    pub(crate) metrics: Option<String>,
-}
-
-/// A service that an ambassador forwards to.
-#[derive(Debug)]
-pub(crate) struct ForwardedService {
-    pub(crate) name: String,
-    /// The instances' port; `None` prefers the port listened on.
-    pub(crate) port: Option<u16>,
-    /// `tcp` or `udp`.
-    pub(crate) protocol: &'static str,
-    /// `HOST:PORT`; `None` for the instances' port on loopback.
-    pub(crate) listen: Option<String>,
 }

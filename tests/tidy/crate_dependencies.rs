@@ -174,6 +174,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "berth-futures",
             "berth-linux",
             "berth-registry",
+            "berth-relay",
             "berth-sdk",
             "berth-services",
             "berth-spawn",

@@ -3,14 +3,14 @@
 use std::ffi::OsString;
 use std::pin::Pin;
 
-use berth_sdk::{EngineClient, EtcdClient};
+use berth_sdk::EtcdClient;
 use berth_wire::message::shell_word;
 use clap::CommandFactory;
 use tokio::runtime::Builder;
 
 use crate::args::{
-    self, AmbassadorArgs, BackupArgs, Cli, Command, DemoArgs, EngineArgs, GlobalFlags, ProxyArgs, RestoreArgs, RmArgs,
-    ServeArgs, StoreArgs,
+    self, BackupArgs, Cli, Command, DemoArgs, EngineArgs, GlobalFlags, ProxyArgs, RestoreArgs, RmArgs, ServeArgs,
+    StoreArgs,
 };
 use crate::config_file::{self, ConfigError};
 use crate::exit::{ENGINE_ERROR, FAILED, Failure, Outcome};
@@ -33,8 +33,6 @@ pub enum DaemonCommand {
     Engine(Box<EngineArgs>),
     /// `berth proxy`.
     Proxy(Box<ProxyArgs>),
-    /// `berth ambassador`, with the store that the global flags name, and its engine if that is behind ssh or a grant.
-    Ambassador(EtcdClient, Option<Box<EngineClient>>, Box<AmbassadorArgs>),
     /// `berth backup`, with the store that the global flags name.
     Backup(EtcdClient, BackupArgs),
     /// `berth restore`.
@@ -184,7 +182,7 @@ async fn dispatch(
         Command::Store(args) => daemon(global, DaemonCommand::Store(args)).await,
         Command::Engine(args) => daemon(global, DaemonCommand::Engine(args)).await,
         Command::Proxy(args) => daemon(global, DaemonCommand::Proxy(args)).await,
-        Command::Ambassador(args) => daemon(global, ambassador(global, store()?, args)).await,
+        Command::Ambassador(args) => services::ambassador::run(global, store()?, &args).await,
         Command::Ui => ui::run(global, store()?).await,
         Command::Cluster(command) => hosts::run(global, command).await,
         Command::Run(args) => docker::containers::run::run(global, *args).await,
@@ -239,11 +237,6 @@ async fn dispatch(
             Ok(0)
         }
     }
-}
-
-fn ambassador(global: &GlobalFlags, store: EtcdClient, args: Box<AmbassadorArgs>) -> DaemonCommand {
-    let engine = remote::engine_beside(global, &store);
-    DaemonCommand::Ambassador(store, engine.map(Box::new), args)
 }
 
 /// Removes containers, or keys if the names start with a slash.

@@ -4,7 +4,9 @@
 //! exit codes.
 #![forbid(unsafe_code)]
 
+pub mod addresses;
 mod advice;
+pub mod applet;
 pub mod args;
 mod boot_time;
 mod cert;
@@ -33,6 +35,7 @@ mod random;
 mod remote;
 mod services;
 mod shell;
+pub mod shutdown;
 pub mod terminal;
 mod ui;
 pub mod version;

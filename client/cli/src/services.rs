@@ -1,5 +1,6 @@
-//! Service discovery commands: `notify`, `register`, `template` and `why`.
+//! Service discovery commands: `ambassador`, `notify`, `register`, `template` and `why`.
 
+pub(crate) mod ambassador;
 pub(crate) mod notify;
 pub(crate) mod register;
 pub(crate) mod template;

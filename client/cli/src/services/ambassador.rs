@@ -1,23 +1,111 @@
 //! `berth ambassador`: binds the configured ports and forwards their traffic to service instances.
 
 use std::net::{Ipv4Addr, SocketAddr};
+use std::time::Duration;
 
 use anyhow::{Context, bail};
-use berth_cli::terminal::print_diagnostic;
 use berth_dns_protocol::UdpResponder;
 use berth_relay::{Port, RelaySlots};
-use berth_sdk::EtcdClient;
-use berth_services::ambassador::{Ambassador, PortRule, Route, TargetService, Tunnel};
+use berth_sdk::{EngineClient, EtcdClient};
+use berth_services::ambassador::{Ambassador, PortRule, Route, RouteTimeouts, TargetService, Tunnel};
 use berth_services::announce::services_directory;
 use berth_services::registrations::{SharedServiceCache, load_instances_once};
 use berth_wire::message::shell_word;
 use tokio::net::{TcpListener, UdpSocket};
 
-use crate::config;
-use crate::settings::{AmbassadorSettings, ForwardedService};
+use crate::addresses::resolve_addresses;
+use crate::args::{AmbassadorArgs, GlobalFlags, ServiceArg};
+use crate::exit::{FAILED, Failure, Outcome};
+use crate::shutdown::ShutdownListener;
+use crate::terminal::print_diagnostic;
+use crate::{log, remote};
+
+/// An ambassador.
+#[derive(Debug)]
+struct AmbassadorSettings {
+    /// The key under which containers are registered.
+    prefix: String,
+    services: Vec<ForwardedService>,
+    /// The engine that opens tunnels to containers, if the store is reached through ssh or a grant.
+    remote: Option<EngineClient>,
+    timeouts: RouteTimeouts,
+    max_connections: usize,
+    /// `HOST:PORT`.
+    metrics: Option<String>,
+}
+
+/// A service that an ambassador forwards to.
+#[derive(Debug)]
+struct ForwardedService {
+    name: String,
+    /// The instances' port; `None` prefers the port listened on.
+    port: Option<u16>,
+    /// `tcp` or `udp`.
+    protocol: &'static str,
+    /// `HOST:PORT`; `None` for the instances' port on loopback.
+    listen: Option<String>,
+}
+
+pub(crate) async fn run(global: &GlobalFlags, store: EtcdClient, args: &AmbassadorArgs) -> Outcome {
+    let remote = remote::engine_beside(global, &store);
+    let served = serve(store, remote, args).await;
+    served.map(|()| 0).map_err(|error| Failure::new(FAILED, error))
+}
+
+async fn serve(store: EtcdClient, remote: Option<EngineClient>, args: &AmbassadorArgs) -> anyhow::Result<()> {
+    log::init_stderr();
+    let mut shutdown = ShutdownListener::new(false)?;
+
+    let ambassador = start(store, &ambassador_settings(args, remote)?).await?;
+    #[cfg(target_os = "linux")]
+    berth_linux::systemd::notify_ready();
+
+    shutdown.requested().await;
+    shutdown.defer_shutdown_during(ambassador.shutdown()).await;
+    Ok(())
+}
+
+fn ambassador_settings(args: &AmbassadorArgs, remote: Option<EngineClient>) -> anyhow::Result<AmbassadorSettings> {
+    let services = listen_addresses(args, remote.is_some())?
+        .into_iter()
+        .map(|(service, listen)| ForwardedService {
+            name: service.name.clone(),
+            port: service.port,
+            protocol: service.protocol,
+            listen: listen.map(str::to_owned),
+        });
+    Ok(AmbassadorSettings {
+        prefix: args.prefix.clone(),
+        services: services.collect(),
+        remote,
+        timeouts: RouteTimeouts {
+            connect: Duration::from_secs(args.wait.into()),
+            drain: Duration::from_secs(args.drain_time.into()),
+        },
+        max_connections: args.max_connections as usize,
+        metrics: args.metrics.clone(),
+    })
+}
+
+/// Pairs each service with its listen address, which is optional on a machine outside the cluster.
+fn listen_addresses(args: &AmbassadorArgs, is_remote: bool) -> anyhow::Result<Vec<(&ServiceArg, Option<&str>)>> {
+    let all = args
+        .services
+        .iter()
+        .map(|service| match (&service.listen, &args.listen) {
+            (Some(listen), None) => Ok((service, Some(listen.as_str()))),
+            (None, Some(listen)) if args.services.len() == 1 => Ok((service, Some(listen.as_str()))),
+            (None, None) if is_remote => Ok((service, None)),
+            (None, None) => bail!("{}: no listen address; use --listen HOST:PORT", service.name),
+            (Some(_), Some(_)) | (None, Some(_)) => {
+                bail!("--listen: it is for one service without an address of its own, NAME=HOST:PORT for several")
+            }
+        });
+    all.collect()
+}
 
 /// Binds the ports and starts forwarding traffic.
-pub(crate) async fn start(store: EtcdClient, settings: &AmbassadorSettings) -> anyhow::Result<Ambassador> {
+async fn start(store: EtcdClient, settings: &AmbassadorSettings) -> anyhow::Result<Ambassador> {
     let services = SharedServiceCache::new(&services_directory(&settings.prefix));
     if settings.remote.is_some() {
         let loaded = load_instances_once(&store, &services).await;
@@ -46,7 +134,7 @@ pub(crate) async fn start(store: EtcdClient, settings: &AmbassadorSettings) -> a
     }
     let mut metrics = Vec::new();
     if let Some(text) = &settings.metrics {
-        for address in config::resolve_addresses("--metrics", text)? {
+        for address in resolve_addresses("--metrics", text)? {
             let listener = TcpListener::bind(address).await;
             let listener = listener.with_context(|| format!("--metrics {address}"))?;
             tracing::info!(metrics = %listener.local_addr()?, "serving metrics");
@@ -92,7 +180,7 @@ async fn listen(
             print_diagnostic(&format!("warning: {ambiguity}"));
         }
         let mut bound = Vec::new();
-        for address in config::resolve_addresses("--listen", text)? {
+        for address in resolve_addresses("--listen", text)? {
             let (port, address) = bind(address, wanted.protocol).await?;
             let rule = wanted
                 .port

@@ -5,7 +5,7 @@ use std::path::Path;
 
 /// A program of the multi-call binary.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Applet {
+pub enum Applet {
     /// The `berth` CLI itself; also selected when the program name is not recognized.
     Berth,
     /// The etcd-compatible server command.
@@ -15,7 +15,8 @@ pub(crate) enum Applet {
 }
 
 /// Selects the applet by the basename of `argv[0]`.
-pub(crate) fn select_applet(argv0: Option<&OsStr>) -> Applet {
+#[must_use]
+pub fn select_applet(argv0: Option<&OsStr>) -> Applet {
     let name = argv0.and_then(|argv0| Path::new(argv0).file_name()?.to_str());
     match name {
         Some("etcd") => Applet::Etcd,
