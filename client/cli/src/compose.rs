@@ -63,7 +63,6 @@ pub(crate) async fn run(global: &GlobalFlags, args: ComposeArgs) -> Outcome {
         return operations::version(args);
     }
     warn_about_docker_host(global);
-    crate::open_files::raise_limit();
     run_with_engine(global, args).await
 }
 

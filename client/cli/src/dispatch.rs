@@ -15,7 +15,7 @@ use crate::args::{
 use crate::config_file::{self, ConfigError};
 use crate::exit::{ENGINE_ERROR, FAILED, Failure, Outcome};
 use crate::in_container::own_endpoint;
-use crate::{cert, child, complete, compose, discover, docker, help, hosts, keys, remote, services, terminal, ui};
+use crate::{cert, complete, compose, discover, docker, help, hosts, keys, open_files, remote, services, terminal, ui};
 
 /// Exit code for a usage error, unless docker or etcdctl use a different one.
 const USAGE_EXIT_CODE: u8 = 2;
@@ -49,7 +49,7 @@ pub type DaemonRunner = fn(&GlobalFlags, DaemonCommand) -> CommandFuture<'_>;
 pub fn run_hidden_mode(name: &str) {
     match name {
         remote::ssh::SUBCOMMAND => remote::ssh::exec(),
-        child::GUARD_SUBCOMMAND => child::guard(),
+        crate::child::GUARD_SUBCOMMAND => crate::child::guard(),
         help::manual::MANUAL_SUBCOMMAND => help::manual::run(),
         _ => {}
     }
@@ -124,6 +124,8 @@ fn store_worker_thread_count() -> usize {
 }
 
 fn execute(cli: Cli, daemon: DaemonRunner) -> Outcome {
+    open_files::raise_limit();
+
     let is_server = matches!(
         &cli.command,
         Command::Serve(_) | Command::Store(_) | Command::Engine(_) | Command::Proxy(_)

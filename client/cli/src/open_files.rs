@@ -1,6 +1,7 @@
 //! Raises the limit of open files on macOS, where a shell starts with 256.
 //!
-//! Compose holds a connection for each container whose log it follows, and for each image that it inspects.
+//! Compose holds a connection for each container whose log it follows, and for each image that it inspects. An
+//! ambassador holds two for each client.
 
 use berth_archive::LocalSystem;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};

@@ -21,7 +21,10 @@ impl ShutdownListener {
     /// # Errors
     /// If the signal handlers cannot be installed.
     pub fn new(until_stdin_ends: bool) -> anyhow::Result<Self> {
-        raise_file_limit();
+        // macOS refuses its hard limit as a soft one. Each command there has raised it as far as it can.
+        if cfg!(target_os = "linux") {
+            raise_file_limit();
+        }
         Ok(Self {
             signals: StopSignals::new()?,
             stdin: until_stdin_ends.then(|| berth_futures::spawn(wait_for_stdin_eof())),
