@@ -18,7 +18,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
         &["berth-etcd3", "berth-futures", "berth-tls", "berth-wire"],
     ),
     ("berth-compose", &["berth-wire"]),
-    ("berth-archive", &["berth-wire"]),
+    ("berth-archive", &["berth-linux", "berth-wire"]),
     ("berth-dns-protocol", &["berth-wire"]),
     ("berth-grpc", &[]),
     ("berth-test-hooks", &[]),

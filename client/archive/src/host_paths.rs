@@ -59,7 +59,11 @@ pub fn path_state(path: &Path) -> PathState {
         (_, true) => PathKind::File,
         _ => PathKind::Special,
     };
-    let boot = fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default();
+    #[cfg(target_os = "linux")]
+    let boot = berth_linux::identity::boot_id().unwrap_or_default();
+    // No host has this ID, so no path there passes for this one.
+    #[cfg(not(target_os = "linux"))]
+    let boot = "client";
     PathState {
         kind,
         identity: format!("{}:{}:{}", boot.trim(), metadata.dev(), metadata.ino()),

@@ -125,6 +125,7 @@ const RECV_BUFFER_BYTES: usize = 8 << 20;
 ///
 /// # Errors
 /// If `setsockopt` fails.
+#[cfg(target_os = "linux")]
 pub fn enlarge_recv_buffer(socket: &impl AsFd) -> io::Result<()> {
     setsockopt(socket, sockopt::RxqOvfl, &1)?;
     // Try `SO_RCVBUFFORCE`, which can exceed `net.core.rmem_max` but needs root, then fall back to `SO_RCVBUF`.
@@ -134,6 +135,29 @@ pub fn enlarge_recv_buffer(socket: &impl AsFd) -> io::Result<()> {
     Ok(())
 }
 
+/// Enlarges the receive buffer to an eighth of that on Linux, since macOS refuses more than a few MiB. It counts
+/// no drops.
+///
+/// # Errors
+/// If `setsockopt` fails.
+#[cfg(not(target_os = "linux"))]
+pub fn enlarge_recv_buffer(socket: &impl AsFd) -> io::Result<()> {
+    Ok(setsockopt(socket, sockopt::RcvBuf, &(RECV_BUFFER_BYTES / 8))?)
+}
+
+#[cfg(target_os = "linux")]
+fn total_dropped(cmsg: ControlMessageOwned) -> Option<u32> {
+    let ControlMessageOwned::RxqOvfl(total) = cmsg else {
+        return None;
+    };
+    Some(total)
+}
+
+#[cfg(not(target_os = "linux"))]
+fn total_dropped(_: ControlMessageOwned) -> Option<u32> {
+    None
+}
+
 /// Last seen value of the kernel's count of datagrams dropped because the receive buffer was full.
 #[derive(Debug, Default)]
 pub struct DropCounter(AtomicU32);
@@ -141,13 +165,7 @@ pub struct DropCounter(AtomicU32);
 impl DropCounter {
     /// Datagrams dropped since the last call. The kernel reports drops with the next datagram it queues.
     pub fn dropped_since_last_call(&self, message: &RecvMsg<'_, '_, SockaddrStorage>) -> u64 {
-        let reported = message.cmsgs().ok().into_iter().flatten().find_map(|cmsg| {
-            if let ControlMessageOwned::RxqOvfl(total) = cmsg {
-                Some(total)
-            } else {
-                None
-            }
-        });
+        let reported = message.cmsgs().ok().into_iter().flatten().find_map(total_dropped);
         reported.map_or(0, |total| self.update_total(total))
     }
 
@@ -224,7 +242,9 @@ pub fn socket_address(address: &SockaddrStorage) -> Option<SocketAddr> {
     v4.or_else(|| Some(SocketAddr::V6((*address.as_sockaddr_in6()?).into())))
 }
 
+// macOS has only one loopback address, and counts no drops.
 #[cfg(test)]
+#[cfg(target_os = "linux")]
 mod tests {
     use std::time::Duration;
 

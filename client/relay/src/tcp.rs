@@ -5,6 +5,10 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use berth_futures::boxed;
+#[cfg(target_os = "macos")]
+use nix::sys::socket::sockopt::TcpKeepAlive as KeepAliveIdle;
+#[cfg(not(target_os = "macos"))]
+use nix::sys::socket::sockopt::TcpKeepIdle as KeepAliveIdle;
 use nix::sys::socket::{setsockopt, sockopt};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::tcp::{ReadHalf, WriteHalf};
@@ -75,7 +79,7 @@ pub async fn accept_streams<A: Future<Output = ()> + Send + 'static>(
 pub fn set_nodelay_and_keepalive(stream: &TcpStream) -> io::Result<()> {
     stream.set_nodelay(true)?;
     setsockopt(stream, sockopt::KeepAlive, &true)?;
-    setsockopt(stream, sockopt::TcpKeepIdle, &KEEPALIVE_IDLE_SECS)?;
+    setsockopt(stream, KeepAliveIdle, &KEEPALIVE_IDLE_SECS)?;
     setsockopt(stream, sockopt::TcpKeepInterval, &KEEPALIVE_INTERVAL_SECS)?;
     setsockopt(stream, sockopt::TcpKeepCount, &KEEPALIVE_PROBES)?;
     Ok(())
@@ -217,7 +221,7 @@ mod tests {
         set_nodelay_and_keepalive(&stream).expect("prepared");
         assert!(getsockopt(&stream, sockopt::KeepAlive).expect("getsockopt"));
         assert_eq!(
-            getsockopt(&stream, sockopt::TcpKeepIdle).expect("getsockopt"),
+            getsockopt(&stream, KeepAliveIdle).expect("getsockopt"),
             KEEPALIVE_IDLE_SECS
         );
     }

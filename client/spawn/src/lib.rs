@@ -57,6 +57,7 @@ impl SignalsUnblockedCommand<'_> {
 }
 
 #[cfg(test)]
+#[cfg(target_os = "linux")]
 mod tests {
     use std::io::Read;
     use std::os::fd::AsFd;

@@ -30,7 +30,12 @@ const MAX_DIRECTORY_BYTES: usize = 50;
 /// Ties this process to its parent, whose ID is the first argument, and becomes ssh with the other arguments.
 pub(crate) fn exec() -> ! {
     let mut arguments = std::env::args().skip(2);
+    #[cfg(target_os = "linux")]
     let is_tied = nix::sys::prctl::set_pdeathsig(Signal::SIGTERM).is_ok();
+    // Elsewhere, ssh ends once the command on the host has seen the end of its input.
+    #[cfg(not(target_os = "linux"))]
+    let is_tied = true;
+
     // ssh stays in the foreground for its prompts. After Ctrl-C, a command may still need it to stop a container.
     let keyboard: SigSet = [Signal::SIGINT, Signal::SIGQUIT].into_iter().collect();
     if !is_tied || keyboard.thread_set_mask().is_err() || arguments.next() != Some(parent_id().to_string()) {
@@ -39,6 +44,11 @@ pub(crate) fn exec() -> ! {
     let error = Command::new("ssh").args(arguments).exec();
     print_diagnostic(&format!("cannot run ssh: {error}"));
     exit(i32::from(COMMAND_NOT_FOUND))
+}
+
+/// This program, or else the name by which it was started.
+fn own_program() -> io::Result<PathBuf> {
+    std::env::current_exe().or_else(|error| std::env::args_os().next().map(PathBuf::from).ok_or(error))
 }
 
 /// A connected pair: one end for this process, and a blocking one for a child.
@@ -59,7 +69,7 @@ impl Ssh {
     pub(super) fn start(arguments: &[String], socket: OwnedFd) -> io::Result<Self> {
         // ssh would make a shared standard error non-blocking.
         let (mut errors, stderr) = socket_pair()?;
-        let mut command = Command::new(std::env::current_exe()?);
+        let mut command = Command::new(own_program()?);
         command
             .arg(SUBCOMMAND)
             .arg(std::process::id().to_string())
