@@ -236,7 +236,6 @@ const TEST_DEPENDENCIES: &[(&str, &str)] = &[
     ("berth", "berth-compose"),
     ("berth", "berth-etcd3"),
     ("berth", "berth-harness"),
-    ("berth-cli", "berth-harness"),
     // Tests its private parts against a real store.
     ("berth-services", "berth-node"),
     // Compares its lookups with those of DNS.

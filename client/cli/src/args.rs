@@ -82,13 +82,16 @@ pub(crate) use keys::{
     LookupArgs, LsArgs, MemberArgs, MemberCommand, MkArgs, PortFilter, RmArgs, RmdirArgs, SetArgs, StoreClientFlags,
     TreeArgs, UpdateArgs, WatchArgs, WhyArgs, parse_duration, parse_port_filter,
 };
+#[cfg(target_os = "linux")]
 pub(crate) use machine::{
     DriverName, MachineCommand, MachineCreateArgs, MachineEnvArgs, MachineLsArgs, MachineNamesArgs, MachineScpArgs,
     UserShell,
 };
 pub(crate) use notify::{HookUrl, NotifyArgs};
 pub use operations::{BackupArgs, ProxyArgs, RestoreArgs};
-pub(crate) use register::{RegisterArgs, ServiceAddress, ServiceCheck, ServiceFlags};
+pub(crate) use register::RegisterArgs;
+#[cfg(target_os = "linux")]
+pub(crate) use register::{ServiceAddress, ServiceCheck, ServiceFlags};
 pub(crate) use registry::{HistoryArgs, LoadArgs, LoginArgs, LogoutArgs, PullArgs, PushArgs, SaveArgs, SearchArgs};
 pub(crate) use run::ExtraRunArgs;
 pub use servers::{DemoArgs, EngineArgs, EngineFlags, ServeArgs, StoreArgs, StoreFlags};

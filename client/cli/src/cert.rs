@@ -217,8 +217,8 @@ mod tests {
 
     #[test]
     fn rejects_names_unusable_as_file_names() {
-        let scratch = berth_harness::Scratch::new();
-        let dir = scratch.join("never-made");
+        let scratch = tempfile::tempdir().unwrap();
+        let dir = scratch.path().join("never-made");
         let uses = [ExtendedKeyUsagePurpose::ClientAuth];
         for name in ["ca", "x-key", "../x", ".x", ""] {
             assert!(

@@ -15,7 +15,10 @@ use crate::args::{
 use crate::config_file::{self, ConfigError};
 use crate::exit::{ENGINE_ERROR, FAILED, Failure, Outcome};
 use crate::in_container::own_endpoint;
-use crate::{cert, complete, compose, discover, docker, help, hosts, keys, open_files, remote, services, terminal, ui};
+use crate::{
+    cert, complete, compose, discover, docker, help, hosts, keys, open_files, remote, services, supervisors, terminal,
+    ui,
+};
 
 /// Exit code for a usage error, unless docker or etcdctl use a different one.
 const USAGE_EXIT_CODE: u8 = 2;
@@ -49,6 +52,7 @@ pub type DaemonRunner = fn(&GlobalFlags, DaemonCommand) -> CommandFuture<'_>;
 pub fn run_hidden_mode(name: &str) {
     match name {
         remote::ssh::SUBCOMMAND => remote::ssh::exec(),
+        #[cfg(target_os = "linux")]
         crate::child::GUARD_SUBCOMMAND => crate::child::guard(),
         help::manual::MANUAL_SUBCOMMAND => help::manual::run(),
         _ => {}
@@ -215,19 +219,19 @@ async fn dispatch(
         Command::Rmdir(args) => keys::kv::rmdir(&session()?, &args.key).await,
         Command::Tree(args) => keys::kv::tree::run(&session()?, args).await,
         Command::Lookup(args) => keys::kv::lookup::lookup(&session()?, args).await,
-        Command::Register(args) => services::register::run(&session()?, *args).await,
         Command::Template(args) => services::template::run(&session()?, *args).await,
         Command::Why(args) => services::why::why(global, &session()?, args).await,
         Command::Watch(args) => keys::keyspaces::watch(&session()?, args).await,
-        Command::ExecWatch(args) => keys::kv::exec::run(&session()?, args).await,
         Command::Notify(args) => services::notify::run(global, &session()?, args).await,
         Command::Member(args) => keys::kv::members::run_member_command(&session()?, args.command).await,
         Command::User(args) => keys::kv::users::run_user_command(&session()?, args.command).await,
         Command::Role(args) => keys::kv::users::run_role_command(&session()?, args.command).await,
         Command::Auth(args) => keys::kv::users::run_auth_command(&session()?, args.command).await,
         Command::ClusterHealth(args) => keys::kv::members::run_cluster_health(&session()?, args).await,
-        Command::Lock(args) => keys::lock::run(&session()?, args).await,
-        Command::Elect(args) => keys::elect::run(&session()?, args).await,
+        Command::Register(args) => supervisors::register(&session()?, *args).await,
+        Command::ExecWatch(args) => supervisors::exec_watch(&session()?, args).await,
+        Command::Lock(args) => supervisors::lock(&session()?, args).await,
+        Command::Elect(args) => supervisors::elect(&session()?, args).await,
         Command::Export(args) => keys::keyspaces::export(&session()?, args).await,
         Command::Backup(args) => daemon(global, DaemonCommand::Backup(store()?, args)).await,
         Command::Restore(args) => daemon(global, DaemonCommand::Restore(args)).await,

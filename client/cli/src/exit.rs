@@ -57,6 +57,13 @@ impl Failure {
     pub fn usage(text: String) -> Self {
         Self::new(FAILED, Error::msg(text))
     }
+
+    /// The failure of a subcommand that the client for macOS lacks.
+    pub(crate) fn needs_linux(name: &str) -> Self {
+        Self::usage(format!(
+            "{name} needs Linux: run it on a host, with `ssh HOST berth {name}`"
+        ))
+    }
 }
 
 /// Converts any error to a failure with exit code 1, except a broken pipe, which exits silently with 141.

@@ -6,6 +6,7 @@ mod cluster;
 mod container_access;
 mod drain;
 mod https_setting;
+#[cfg(target_os = "linux")]
 mod machine;
 mod quorum;
 mod recover;
@@ -53,7 +54,10 @@ pub(crate) async fn run(global: &GlobalFlags, command: ClusterCommand) -> Outcom
         ClusterCommand::Hosts(args) => run_hosts_command(global, args).await,
         ClusterCommand::Https => crate::https::run(global).await,
         ClusterCommand::Access(command) => access::run(global, command).await,
+        #[cfg(target_os = "linux")]
         ClusterCommand::Machine(command) => machine::run(global, command).await,
+        #[cfg(not(target_os = "linux"))]
+        ClusterCommand::Machine(_) => Err(Failure::needs_linux("machine")),
         ClusterCommand::Drain(args) => drain::drain(global, &args).await,
         ClusterCommand::Rebalance(args) => drain::rebalance(global, &args).await,
     }

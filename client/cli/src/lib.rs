@@ -8,8 +8,10 @@ pub mod addresses;
 mod advice;
 pub mod applet;
 pub mod args;
+#[cfg(target_os = "linux")]
 mod boot_time;
 mod cert;
+#[cfg(target_os = "linux")]
 mod child;
 mod complete;
 mod compose;
@@ -26,6 +28,7 @@ mod hosts;
 mod https;
 mod in_container;
 mod keys;
+#[cfg(target_os = "linux")]
 mod lease;
 pub mod log;
 mod open_files;
@@ -36,9 +39,11 @@ mod remote;
 mod services;
 mod shell;
 pub mod shutdown;
+mod supervisors;
 pub mod terminal;
 mod ui;
 pub mod version;
+pub mod without_servers;
 
 pub use cert::ensure_self_signed;
 pub use complete::handle_request as handle_completion_request;

@@ -2,6 +2,7 @@
 
 pub(crate) mod ambassador;
 pub(crate) mod notify;
+#[cfg(target_os = "linux")]
 pub(crate) mod register;
 pub(crate) mod template;
 pub(crate) mod why;

@@ -1,6 +1,7 @@
 //! Key-value commands shared by `berth` and the etcdctl emulation: requests, output and exit codes.
 
 mod endpoint_filter;
+#[cfg(target_os = "linux")]
 pub(crate) mod exec;
 mod failures;
 pub(crate) mod lookup;
