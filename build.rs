@@ -19,12 +19,13 @@ const DISCARD_UNWIND_TABLES: &str = "SECTIONS { /DISCARD/ : { *(.eh_frame) } } I
 
 fn main() {
     println!("cargo::rerun-if-changed=build.rs");
+    let is_linux = env::var("CARGO_CFG_TARGET_OS").is_ok_and(|system| system == "linux");
     // The tests start the unoptimized binary thousands of times, and applying its 300,000 relocations is a quarter of
     // a short command's time. Optimized builds stay position-independent.
-    if env::var("PROFILE").is_ok_and(|profile| profile == "debug") {
+    if is_linux && env::var("PROFILE").is_ok_and(|profile| profile == "debug") {
         println!("cargo::rustc-link-arg-bins=-no-pie");
     }
-    if env::var("PROFILE").is_ok_and(|profile| profile == "release") {
+    if is_linux && env::var("PROFILE").is_ok_and(|profile| profile == "release") {
         shrink_binary();
     }
     let commit = if env::var_os("DEP_BERTH_TEST_HOOKS_ENABLED").is_some() {
