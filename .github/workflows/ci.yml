@@ -31,7 +31,9 @@ jobs:
       - name: Free disk space
         run: sudo rm -rf /usr/local/lib/android /usr/share/dotnet
       - name: Set up Debian
-        run: sudo .ci/debian rustup component add clippy rustfmt
+        run: |
+          sudo .ci/debian rustup component add clippy rustfmt
+          sudo .ci/debian rustup target add aarch64-apple-darwin
       - name: Prepare the kernel
         # Debian allows unprivileged user namespaces, and the tests run many daemons at once.
         run: |
@@ -47,6 +49,22 @@ jobs:
           name: test-logs
           path: test-logs.tar.gz
           retention-days: 7
+
+  macos:
+    if: github.event_name != 'schedule'
+    runs-on: macos-15
+    timeout-minutes: 45
+    steps:
+      - uses: actions/checkout@v6
+        with:
+          persist-credentials: false
+      - name: Unit tests and the smoke test
+        # The tests of client/services start a store.
+        run: |
+          packages=$(ls client | grep -vxE 'linux|services' | sed 's/^/--package=berth-/')
+          cargo test --locked --no-fail-fast $packages
+      - run: cargo install --locked --debug --path .
+      - run: berth --version
 
   advisories:
     runs-on: ubuntu-24.04
@@ -72,6 +90,7 @@ jobs:
       - uses: actions/checkout@v6
         with:
           persist-credentials: false
+      - run: sudo .ci/debian rustup target add aarch64-apple-darwin
       - run: sudo .ci/debian cargo xtask release
       - run: sudo .ci/debian env BERTH_PACKAGES=target/package cargo xtask demos package
       - uses: actions/upload-artifact@v6

@@ -27,7 +27,7 @@ fn artifact_name() -> String {
     format!("berth-{VERSION}-{}", std::env::consts::ARCH)
 }
 
-fn tar_create_command(from: &Path, to: &Path) -> Command {
+pub(crate) fn tar_create_command(from: &Path, to: &Path) -> Command {
     let mut tar = Command::new("tar");
     tar.args(["--sort=name", "--numeric-owner", "-C"])
         .arg(from)

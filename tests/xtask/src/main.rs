@@ -1,4 +1,4 @@
-//! Development tasks: `cargo xtask check|test|ci|bench|peers|package|release|demos|hosts|doc`.
+//! Development tasks: `cargo xtask check|test|ci|bench|peers|package|macos|release|demos|hosts|doc`.
 #![forbid(unsafe_code)]
 #![allow(clippy::print_stdout, clippy::print_stderr)]
 
@@ -8,6 +8,7 @@ mod cargo;
 mod demos;
 mod directories;
 mod hosts;
+mod macos;
 mod notices;
 mod package;
 mod packages;
@@ -33,7 +34,7 @@ const USAGE: &str = "usage: cargo xtask COMMAND
 commands:
   check         quick feedback after an edit: formatting, lints, tidy, unit tests, simulators and a smoke test of each API
   test          the first tier: check, and black-box tests of every feature that the README names
-  test --rest   the second tier: all other tests
+  test --rest   the second tier: all other tests, and a check that the client compiles for macOS
   test --all    both tiers; with BERTH_TEST_FULL=1 also rustdoc, and long tests with all their rounds
   test [NAME..] [--except NAME..]
                 select tests by parts of their full names, such as swarm, berth-store or docker_api::exec
@@ -43,7 +44,10 @@ commands:
   package [PROFILE]
                 build this commit for glibc 2.28, with cargo's profile dist unless another one is named: a Debian package,
                 a plain archive, and an image that runs a store
-  release       package an unmodified commit that the changelog describes, check the binary, and write SHA256SUMS
+  release       package an unmodified commit that the changelog describes, check the binary, build the client for
+                macOS, and write SHA256SUMS
+  macos [PROFILE]
+                build only the archive of the client for Apple silicon
   demos [package | cargo [FLAG..]]
                 run both demos outside the checkout, from the Debian package and from cargo install --git with the FLAGs
   hosts [--prepare] [NAME..]
@@ -69,6 +73,11 @@ fn main() -> ExitCode {
                 println!("{}", file.display());
             }
         }),
+        "macos" => macos::build_archive(
+            rest.first().map_or(package::PROFILE, String::as_str),
+            &package::output_dir(),
+        )
+        .map(|archive| println!("{}", archive.display())),
         "release" => release::run(),
         "demos" => demos::run(&rest),
         "hosts" => hosts::run(&rest),
@@ -98,6 +107,9 @@ fn test(selection: &TestSelection) -> anyhow::Result<()> {
     // rustdoc takes two minutes, so only the full run includes it.
     if is_full_run() && matches!(selection, TestSelection::All) {
         build_docs()?;
+    }
+    if matches!(selection, TestSelection::SecondTier | TestSelection::All) {
+        macos::check()?;
     }
     suite::run(selection)
 }

@@ -60,7 +60,7 @@ fn zigbuild(profile: &str, selection: &[&str]) -> anyhow::Result<(PathBuf, Vec<V
 }
 
 /// Returns the directory of the build tools, installing them if they are missing.
-fn ensure_tools() -> anyhow::Result<PathBuf> {
+pub(crate) fn ensure_tools() -> anyhow::Result<PathBuf> {
     let dir = directories::cache("zig")?;
     let (stamp_file, required) = (dir.join("made-from"), ZIGBUILD_PIP_PACKAGES.join(" "));
     if fs::read_to_string(&stamp_file).is_ok_and(|installed| installed == required) {

@@ -1,12 +1,13 @@
 //! Builds the packages of a release, which must be traceable to one commit.
 
 use std::fs;
+use std::path::Path;
 use std::process::Command;
 
 use anyhow::ensure;
 
-use crate::cargo;
-use crate::package::{self, ReleaseArtifacts, VERSION, capture_stdout, git};
+use crate::package::{self, VERSION, capture_stdout, git};
+use crate::{cargo, macos};
 
 /// The length of git's shortest abbreviation of a commit. A shorter token could match by chance.
 const MIN_COMMIT_DIGITS: usize = 7;
@@ -19,10 +20,11 @@ pub(crate) fn run() -> anyhow::Result<()> {
         VERSION,
     )?;
     let artifacts = package::build(package::PROFILE)?;
+    let client = macos::build_archive(package::PROFILE, &package::output_dir())?;
     let reported = capture_stdout(Command::new(artifacts.binary()).arg("--version"))?;
     // The tree may have changed during the build.
     check_version(&reported, VERSION, &unmodified_commit()?)?;
-    write_checksums(&artifacts)
+    write_checksums(&[&artifacts.files()[..], &[&client]].concat())
 }
 
 fn unmodified_commit() -> anyhow::Result<String> {
@@ -51,9 +53,9 @@ fn check_version(reported: &str, version: &str, commit: &str) -> anyhow::Result<
     Ok(())
 }
 
-fn write_checksums(artifacts: &ReleaseArtifacts) -> anyhow::Result<()> {
+fn write_checksums(files: &[&Path]) -> anyhow::Result<()> {
     let dir = package::output_dir();
-    let names = artifacts.files().into_iter().filter_map(|file| file.file_name());
+    let names = files.iter().filter_map(|file| file.file_name());
     let sums = capture_stdout(Command::new("sha256sum").args(names).current_dir(&dir))?;
     fs::write(dir.join("SHA256SUMS"), &sums)?;
     print!("\n== {}/SHA256SUMS\n{sums}", dir.display());
