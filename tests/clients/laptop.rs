@@ -4,11 +4,11 @@ mod connections;
 mod deploys;
 mod tunnels;
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use berth_harness::{Berth, CommandOutput, Hosts, Process, Scratch, need_root, run, until};
+use berth_harness::{Berth, CommandOutput, Hosts, Process, Scratch, is_full_run, need_root, run, until};
 
 use crate::debian13::DockerClients;
 use crate::programs::{command_with_clean_env, install_once, source_path};
@@ -18,11 +18,19 @@ const BERTH: &str = env!("CARGO_BIN_EXE_berth");
 /// Allows for a deploy or a failover on a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(240);
 
-/// Runs the script `$4` as `nobody`, with the current directory at `/srv`.
+/// Runs the script `$4` as `nobody`, with the current directory at `/srv`. Like a Mac, it has no `/proc` and `/sys`.
+/// Its processes are listed in `/srv/processes`.
 const ENTER_SCRIPT: &str = r#"
     mount --bind "$1" bin/berth; mount --bind "$2" bin/docker; mount --bind "$3" images; mount --rbind . /srv; cd /srv
+    mount -t proc proc processes; mount -t tmpfs none /sys; mount -t tmpfs none /proc
     export HOME=/srv TMPDIR=/srv/tmp PATH=/srv/bin:$PATH
     exec setpriv --reuid 65534 --regid 65534 --clear-groups bash -ec "$4""#;
+
+/// The client as a Mac has it, without the servers. The full run takes the hosts' binary, which Linux laptops use.
+fn laptop_binary() -> PathBuf {
+    let name = if is_full_run() { "berth" } else { "berth_client" };
+    Path::new(BERTH).with_file_name(name)
+}
 
 /// The root file systems with nginx, Redis and the clients.
 pub(crate) fn install_images() -> PathBuf {
@@ -87,14 +95,14 @@ impl Site {
             "--pid",
             "--fork",
             "--kill-child",
-            "--mount-proc",
+            "--mount",
             "sh",
             "-ec",
             ENTER_SCRIPT,
             "sh",
-            BERTH,
         ]);
         command
+            .arg(laptop_binary())
             .arg(&self.docker)
             .arg(&self.images)
             .arg(format!("{script}\nexit"));

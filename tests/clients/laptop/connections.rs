@@ -121,7 +121,7 @@ fn check_many_streams(site: &Site) {
     ))
     .ok();
     let kill = r#"test -z "$(find tmp -mindepth 1 -perm /077)"; kill -9 $!
-        eventually '! grep -qsx ssh /proc/*/comm && test -z "$(ls tmp)"'"#;
+        eventually '! grep -qsx ssh processes/*/comm && test -z "$(ls tmp)"'"#;
     site.shell(&format!("{FUNCTIONS} follow forced; {kill}")).ok();
     assert_eq!(logins(), before + 2);
     site.shell(&format!("{FUNCTIONS} follow single; {kill}")).ok();

@@ -1,5 +1,5 @@
 # Furnishes the laptop's home. Of the two keys with a forced command, `single` behaves like an older Berth.
-mkdir bin images tmp
+mkdir bin images processes tmp
 touch bin/berth bin/docker
 for key in host-key shell forced single stranger; do ssh-keygen -q -t ed25519 -N '' -f $key; done
 cat > authorized <<END
