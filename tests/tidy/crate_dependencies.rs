@@ -349,27 +349,50 @@ fn workspace_dependencies_match_the_allowlist() {
     assert_no_violations("forbidden crate dependencies", &violations);
 }
 
+/// The folders that a folder's crates must not use in shipped code. The first match counts, and the daemon has none.
+const FORBIDDEN_ARROWS: &[(&str, &[&str])] = &[
+    ("client", &["server", "runtime"]),
+    ("server/store", &["server/discovery", "runtime"]),
+    ("server", &["server/store", "runtime"]),
+    ("runtime/engine", &["server/store", "runtime/cluster"]),
+    ("runtime/cluster", &["server/store"]),
+];
+
+/// The exceptions, as (crate, dependency).
+const ALLOWED_ARROWS: &[(&str, &str)] = &[
+    // The engine's API is what the cluster's access port serves.
+    ("berth-docker-api", "berth-access-port"),
+    // It is not shipped.
+    ("berth-cluster-sim", "berth-store"),
+];
+
 #[test]
-fn client_crates_ship_nothing_of_server_or_runtime() {
+fn arrows_between_folders_point_one_way() {
     let root = repository_root().canonicalize().unwrap();
     let is_in = |path: &Value, dir: &str| {
         path.as_str()
             .is_some_and(|path| Path::new(path).canonicalize().unwrap().starts_with(root.join(dir)))
     };
-    let mut clients = packages();
-    clients.retain(|package| is_in(&package["manifest_path"], "client"));
-    assert!(clients.len() > 10, "client/ has {} crates", clients.len());
-    let mut violations = Vec::new();
-    for package in &clients {
+
+    let (mut violations, mut folders) = (Vec::new(), BTreeSet::new());
+    for package in packages() {
+        let mut rules = FORBIDDEN_ARROWS.iter();
+        let Some((folder, forbidden)) = rules.find(|(dir, _)| is_in(&package["manifest_path"], dir)) else {
+            continue;
+        };
+        folders.insert(folder);
+
         for dep in package["dependencies"].as_array().unwrap() {
             // The root package is the daemon.
-            let is_above = is_in(&dep["path"], "server") || is_in(&dep["path"], "runtime") || dep["name"] == "berth";
-            if is_above && dep["kind"] != "dev" {
+            let is_forbidden = dep["name"] == "berth" || forbidden.iter().any(|dir| is_in(&dep["path"], dir));
+            let arrow = (package["name"].as_str().unwrap(), dep["name"].as_str().unwrap());
+            if is_forbidden && dep["kind"] != "dev" && !ALLOWED_ARROWS.contains(&arrow) {
                 violations.push(format!("{} depends on {}", package["name"], dep["name"]));
             }
         }
     }
-    assert_no_violations("crates in client/ that depend on server/ or runtime/", &violations);
+    assert_eq!(folders.len(), FORBIDDEN_ARROWS.len(), "a folder has no crate");
+    assert_no_violations("dependencies against the direction of the folders", &violations);
 }
 
 #[test]

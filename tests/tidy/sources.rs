@@ -276,3 +276,20 @@ fn the_cluster_reads_documents_as_types() {
         "JSON is indexed by a string {total} times; use the types of client/wire: {counts:?}"
     );
 }
+
+/// Such a path compiles for macOS, and fails only there.
+#[test]
+fn only_one_client_crate_names_files_of_the_linux_kernel() {
+    let is_portable = |path: &PathBuf| path.starts_with("client") && !path.starts_with("client/linux");
+    let mut violations = Vec::new();
+    for path in rust_files().into_iter().filter(is_portable) {
+        let text = read_repository_file(&path);
+        let shipped = if is_test_file(&path) { 0 } else { non_test_lines(&text) };
+        for (index, line) in text.lines().take(shipped).enumerate() {
+            if line.contains("\"/proc/") || line.contains("\"/sys/") {
+                violations.push(format!("{}:{}", path.display(), index + 1));
+            }
+        }
+    }
+    assert_no_violations("paths in /proc or /sys outside client/linux", &violations);
+}
