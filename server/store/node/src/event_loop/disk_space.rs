@@ -194,11 +194,14 @@ impl EventLoop {
         let (history, snapshot) = (self.replica.store().v3().history_bytes(), self.reclaimer.next_snapshot);
         let is_short = usage.headroom().is_none_or(|headroom| headroom < snapshot);
         let is_crowding = is_short && history > MIN_COMPACTED_HISTORY_BYTES.max(snapshot / 2);
-        self.effects
-            .shared
-            .v3
-            .disk_needs_space
-            .store(is_crowding, Ordering::Relaxed);
+
+        let needs_space = &self.effects.shared.v3.disk_needs_space;
+        if !needs_space.swap(is_crowding, Ordering::Relaxed) && is_crowding {
+            tracing::warn!(
+                history_bytes = history,
+                "v3 history fills this member's disk: automatic compaction keeps only ten seconds, on all members"
+            );
+        }
     }
 
     /// Makes writes fail instead of wait, once nothing is left to try.
