@@ -420,6 +420,10 @@ fn rare_seeds_with_data_keep_the_invariants() {
         ("a promotion on a host that has just joined again", &[8444]),
         ("a promotion that replaces an unused namesake of a lost copy", &[1221]),
         ("the loss of a restore's target as a global task is assigned", &[6880]),
+        (
+            "a global task that its host starts long after its assignment",
+            &[2066, 4418, 7375],
+        ),
         ("a return to a store that has not heard of a project's start", &[7437]),
     ];
     for (situation, seeds) in situations {

@@ -39,6 +39,8 @@ pub(in crate::services) struct Owed {
     pub(super) kept: String,
     /// The last time at which the cluster took the host of `copy` for ready.
     reachable_at: u64,
+    /// The tasks that had a host by then. One that is cut off starts its task much later.
+    assigned_in_reach: BTreeSet<String>,
     /// The last time at which no member had it.
     lost_at: u64,
     /// The value of `untraced_at` once that restore has reported success.
@@ -102,7 +104,7 @@ impl World {
     }
 
     /// The limit of the manual under which a user may start on this host without what it is owed.
-    fn limit(&self, host: usize, source: &str) -> Option<&'static str> {
+    fn limit(&self, host: usize, id: &str, source: &str) -> Option<&'static str> {
         let (owed, state) = (&self.ledger[source], &self.keyspace.head);
         let (volume, is_lost) = (
             &self.hosts[host].engine.disk.volumes[source],
@@ -110,7 +112,7 @@ impl World {
         );
         let record = state.backups.records.get(&owed.copy);
         let is_saved_elsewhere = record.is_some_and(|one| one.last.is_some() && one.host != self.hosts[host].id);
-        let is_known_as_lost = self.now > owed.reachable_at + 2 * VIEW_LAG_MS;
+        let is_known_as_lost = self.now > owed.reachable_at + 2 * VIEW_LAG_MS && !owed.assigned_in_reach.contains(id);
         let is_new = volume.writes.is_empty() && volume.restored_from.is_none();
         let was_reachable = self.now > owed.lost_at + 2 * VIEW_LAG_MS;
         if owed.is_unclear {
@@ -184,7 +186,7 @@ impl World {
         if is_excused && !(is_right && is_same) {
             return self.log("limits: a boot without a peer", format_args!("h{host} {source}"));
         }
-        match self.limit(host, source).filter(|_| !is_right) {
+        match self.limit(host, id, source).filter(|_| !is_right) {
             Some(limit) => self.log(limit, format_args!("h{host} {source}")),
             None if is_right => {}
             None => {
@@ -207,10 +209,20 @@ impl World {
     /// Runs once per tick, since a restored copy may be reachable for only a moment.
     pub(super) fn note_reachable_copies(&mut self) {
         let state = &self.keyspace.head;
-        for owed in self.ledger.values_mut() {
+        for (source, owed) in &mut self.ledger {
             let record = state.backups.records.get(&owed.copy);
-            if record.is_none_or(|one| state.is_host_ready(&one.host)) {
-                owed.reachable_at = self.now;
+            if record.is_some_and(|one| !state.is_host_ready(&one.host)) {
+                continue;
+            }
+
+            owed.reachable_at = self.now;
+            if *source == GLOBAL.source {
+                let assigned = state
+                    .services
+                    .tasks
+                    .iter()
+                    .filter(|(_, task)| !task.value.host.is_empty());
+                owed.assigned_in_reach = assigned.map(|(id, _)| id.clone()).collect();
             }
         }
     }
