@@ -70,6 +70,8 @@ pub(crate) fn ensure_tools() -> anyhow::Result<PathBuf> {
     drop(fs::remove_dir_all(&dir));
     run_checked(
         Command::new("pip3")
+            // It installs into a directory of its own, so its warning about the system's packages does not apply.
+            .env("PIP_ROOT_USER_ACTION", "ignore")
             .args(["install", "--quiet", "--target"])
             .arg(&dir)
             .args(ZIGBUILD_PIP_PACKAGES),
