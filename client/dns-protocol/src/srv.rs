@@ -91,7 +91,16 @@ impl SrvLookup<'_> {
                 let config = ResolverConfig::from_parts(None, Vec::new(), vec![name_server]);
                 TokioResolver::builder_with_config(config, TokioRuntimeProvider::default())
             }
+            #[cfg(target_os = "linux")]
             None => TokioResolver::builder_tokio().map_err(failed)?,
+            // macOS keeps `/etc/resolv.conf` current, for programs like this one.
+            #[cfg(not(target_os = "linux"))]
+            None => {
+                let addresses = crate::HostNameServers::system().list();
+                let servers = addresses.iter().copied().map(NameServerConfig::udp_and_tcp).collect();
+                let config = ResolverConfig::from_parts(None, Vec::new(), servers);
+                TokioResolver::builder_with_config(config, TokioRuntimeProvider::default())
+            }
         };
         let mut builder = builder;
         builder.options_mut().use_hosts_file = ResolveHosts::Always;
