@@ -1,6 +1,6 @@
 //! What operators do with disks, and whether a database then starts or waits (`docs/reference/data.md`).
 //!
-//! Each row is a test on a host of its own, with real file systems in loop devices. A row that waits goes on until the
+//! Each row is a test on a host of its own, with real file systems in loop devices. A row that waits runs until the
 //! database runs again, which proves the advice and shows the rows that the wait has saved.
 
 mod machine;

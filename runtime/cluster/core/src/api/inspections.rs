@@ -15,7 +15,7 @@ use super::{ApiResult, json_response, parse};
 use crate::agent::volumes::inspection::InspectionRequest;
 use crate::cluster::{Cluster, JoinedHost};
 
-/// Longer than a host searches its files. After that, the command goes on without what it would have found.
+/// Longer than a host searches its files. After that, the command continues without what it would have found.
 const INSPECTION_TIMEOUT: Duration = Duration::from_secs(8);
 
 pub(super) fn routes() -> Router<Arc<Cluster>> {

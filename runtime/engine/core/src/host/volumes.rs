@@ -352,7 +352,7 @@ impl Volumes {
 
     /// Removes a volume by renaming it, which frees the name at once. The caller deletes the files.
     pub(crate) fn remove(&self, name: &str) -> Result<RemovedVolume, Failure> {
-        // The volume itself may be on its missing disk. Whoever removes it waits for that no longer.
+        // The volume itself may be on its missing disk. Its removal also ends the wait for that disk.
         let removed = self.move_to_trash(name).inspect_err(|error| {
             if matches!(error, Failure::NoSuchVolume(_)) && !is_bind(name) {
                 self.notes.forget(name);

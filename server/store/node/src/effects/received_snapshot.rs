@@ -52,7 +52,7 @@ impl Effects {
         effects: &mut Vec<Effect>,
         now: Millis,
     ) {
-        // The disk still has the old state, so a restart goes on from there.
+        // The disk still has the old state, so a restart resumes from there.
         if let Err(error) = replica.load_accepted_snapshot(effects, || snapshot.restore()) {
             exit_with_error("cannot load the leader's snapshot", &error);
         }

@@ -1,4 +1,4 @@
-//! Fails a task that `docker network disconnect` has cut off, since it would count as running and serve nobody.
+//! Fails a task that `docker network disconnect` has cut off, since it would count as running but get no traffic.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

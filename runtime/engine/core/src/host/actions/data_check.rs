@@ -144,7 +144,7 @@ impl Actions {
             .collect()
     }
 
-    /// Remembers where a container may mount file systems on the host. Nobody waits for those.
+    /// Remembers where a container may mount file systems on the host. No start waits for those.
     pub(crate) fn note_shared_binds(&self, container: &Container) {
         let shared = container.spec.mounts.iter().filter(|mount| is_shared_bind(mount));
         for source in shared.filter_map(data_source) {

@@ -166,7 +166,7 @@ impl Volumes {
         self.store(&[directory], &|_, _| {});
     }
 
-    /// Clears a source's note. Whoever replaces a volume without its disk has given that disk up for new ones too.
+    /// Clears a source's note. Replacing a volume without its disk gives that disk up for new ones too.
     fn start_afresh(&self, source: &str) {
         self.notes.forget(source);
         if !is_bind(source)
