@@ -184,3 +184,18 @@ impl Drop for PrintInputOnPanic<'_> {
         }
     }
 }
+
+/// The longest input that [`replay`] makes, which is also libFuzzer's default.
+const MAX_REPLAYED_BYTES: usize = 4 << 10;
+
+/// Gives a target of `cargo fuzz` its saved inputs, and then mutations of them.
+pub(crate) fn replay(target: &str, default_rounds: u64, check: fn(&[u8])) {
+    let saved = corpus(target).into_iter().map(|(_, input)| input);
+    let mut mutator = Mutator::new(target, Vec::new(), &[], MAX_REPLAYED_BYTES);
+    let mutated = (0..rounds(default_rounds)).map(|_| mutator.next());
+
+    for (round, input) in (0..).zip(saved.chain(mutated)) {
+        let _guard = PrintInputOnPanic { round, input: &input };
+        check(&input);
+    }
+}
