@@ -57,6 +57,10 @@ mod run_step;
 mod stage;
 mod sys;
 
+#[cfg(test)]
+#[path = "../../../../tests/fuzz/mutate.rs"]
+mod mutate;
+
 pub use apparmor::load_default_profile;
 pub use confine::{close_inherited_fds, drop_privileges, install_seccomp_filter};
 pub use devices::{all_devices, find_devices};
@@ -83,4 +87,6 @@ pub use service_sockets::{ServiceSocket, open_service_sockets};
 pub use sys::{
     exit_on_early_signals, release_free_memory, stop_exiting_on_signals, unmap_large_buffers, unread_socket_bytes,
 };
+#[cfg(any(test, fuzzing))]
+pub use tunnel::fuzz::check as fuzz_tunnel;
 pub use userns::UserRemap;

@@ -34,6 +34,8 @@ use encryption::Encryption;
 use key::KeyFile;
 pub use probe::ProbeSocket;
 pub use server::run;
+#[cfg(any(test, fuzzing))]
+pub(crate) use userspace::fuzz;
 
 /// Netlink requests per write, so that their acknowledgements fit into the default receive buffer.
 const MAX_BATCH_REQUESTS: usize = 128;

@@ -91,14 +91,37 @@ pub(super) struct Path {
     pub(super) local: Option<IpAddr>,
 }
 
+/// Datagrams that one segmented send can carry.
+#[derive(Debug, Default)]
+pub(super) struct Batch {
+    pub(super) bytes: Vec<u8>,
+    /// Their path, and the size of each one but the last, which may be shorter. `None` if there are none.
+    pub(super) shape: Option<(Path, usize)>,
+}
+
+impl Batch {
+    pub(super) fn accepts(&self, path: Path, datagram: &[u8]) -> bool {
+        self.shape.is_none_or(|(batch_path, size)| {
+            batch_path == path
+                && datagram.len() <= size
+                && self.bytes.len().is_multiple_of(size)
+                && self.bytes.len() + size <= MAX_BATCH_BYTES.min(MAX_BATCH_DATAGRAMS * size)
+        })
+    }
+
+    /// Adds a datagram that the batch [accepts](Self::accepts).
+    pub(super) fn push(&mut self, path: Path, datagram: &[u8]) {
+        self.shape.get_or_insert((path, datagram.len()));
+        self.bytes.extend_from_slice(datagram);
+    }
+}
+
 /// A socket from [`bind`], and the datagrams that wait to be sent together.
 #[derive(Debug)]
 pub(super) struct Datagrams {
     socket: OwnedFd,
     control: Vec<u8>,
-    batch: Vec<u8>,
-    /// The batch's path, and the size of each datagram but the last, which may be shorter.
-    batch_shape: Option<(Path, usize)>,
+    batch: Batch,
 }
 
 impl AsFd for Datagrams {
@@ -112,8 +135,10 @@ impl Datagrams {
         Self {
             socket,
             control: nix::cmsg_space!(libc::in6_pktinfo, libc::c_int),
-            batch: Vec::with_capacity(MAX_BATCH_BYTES),
-            batch_shape: None,
+            batch: Batch {
+                bytes: Vec::with_capacity(MAX_BATCH_BYTES),
+                shape: None,
+            },
         }
     }
 
@@ -148,27 +173,20 @@ impl Datagrams {
 
     /// Queues a datagram, which must not be empty, until the next [`Self::flush`] at the latest.
     pub(super) fn push(&mut self, path: Path, datagram: &[u8]) {
-        let fits = self.batch_shape.is_some_and(|(batch_path, size)| {
-            batch_path == path
-                && datagram.len() <= size
-                && self.batch.len().is_multiple_of(size)
-                && self.batch.len() + size <= MAX_BATCH_BYTES.min(MAX_BATCH_DATAGRAMS * size)
-        });
-        if !fits {
+        if !self.batch.accepts(path, datagram) {
             self.flush();
-            self.batch_shape = Some((path, datagram.len()));
         }
-        self.batch.extend_from_slice(datagram);
+        self.batch.push(path, datagram);
     }
 
     /// Sends the queued datagrams. Those that cannot be sent are lost, as on any link.
     pub(super) fn flush(&mut self) {
-        let Some((path, size)) = self.batch_shape.take() else {
+        let Some((path, size)) = self.batch.shape.take() else {
             return;
         };
-        let datagrams = self.batch.chunks(size);
+        let datagrams = self.batch.bytes.chunks(size);
         // Segmentation fails on some devices, and for datagrams that need fragmenting.
-        if datagrams.len() < MIN_BATCH_DATAGRAMS || !self.send(path, &self.batch, size.try_into().ok()) {
+        if datagrams.len() < MIN_BATCH_DATAGRAMS || !self.send(path, &self.batch.bytes, size.try_into().ok()) {
             for datagram in datagrams {
                 // The host may have lost the local address.
                 if !self.send(path, datagram, None) && path.local.is_some() {
@@ -176,7 +194,7 @@ impl Datagrams {
                 }
             }
         }
-        self.batch.clear();
+        self.batch.bytes.clear();
     }
 
     /// Sends `bytes` as one datagram, or split into datagrams of `segment_size`. Returns false if sending in another

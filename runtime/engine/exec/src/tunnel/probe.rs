@@ -80,29 +80,26 @@ impl ProbeSocket {
         let mut buffer = [0; MAX_HEADER_BYTES];
         loop {
             match recv(&self.socket, &mut buffer[..], RecvFlags::TRUNC) {
-                Ok((read, size)) => replies.extend(self.read_reply(&buffer[..read], size)),
+                Ok((read, size)) => replies.extend(read_reply(self.range, self.identifier, &buffer[..read], size)),
                 Err(Errno::AGAIN) => return Ok(replies),
                 Err(errno) => return Err(errno.into()),
             }
         }
     }
+}
 
-    fn read_reply(&self, packet: &[u8], size: usize) -> Option<Probe> {
-        let icmp = packet
-            .get(usize::from(packet.first()? & 0xf) * 4..)?
-            .get(..ICMP_HEADER_BYTES)?;
-        let source = read_ipv4(packet.get(12..16)?)?;
-        let probe = Probe {
-            peer: source
-                .to_bits()
-                .checked_sub(self.range.address.to_bits())?
-                .try_into()
-                .ok()?,
-            sequence: u16::from_be_bytes([icmp[6], icmp[7]]),
-            size: size.try_into().ok()?,
-        };
-        (icmp[0] == ECHO_REPLY && icmp[4..6] == self.identifier).then_some(probe)
-    }
+/// The probe that an IP packet of `size` bytes replies to, given its first bytes. `None` for any other packet.
+pub(super) fn read_reply(range: Cidr, identifier: [u8; 2], packet: &[u8], size: usize) -> Option<Probe> {
+    let icmp = packet
+        .get(usize::from(packet.first()? & 0xf) * 4..)?
+        .get(..ICMP_HEADER_BYTES)?;
+    let source = read_ipv4(packet.get(12..16)?)?;
+    let probe = Probe {
+        peer: source.to_bits().checked_sub(range.address.to_bits())?.try_into().ok()?,
+        sequence: u16::from_be_bytes([icmp[6], icmp[7]]),
+        size: size.try_into().ok()?,
+    };
+    (icmp[0] == ECHO_REPLY && icmp[4..6] == identifier).then_some(probe)
 }
 
 impl AsFd for ProbeSocket {

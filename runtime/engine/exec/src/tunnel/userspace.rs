@@ -1,6 +1,9 @@
 //! WireGuard in user space, between a TUN device and a UDP socket. boringtun implements the protocol for one peer;
 //! this module finds the peer of each packet and follows its endpoint.
 
+#[cfg(any(test, fuzzing))]
+pub(crate) mod fuzz;
+
 use std::collections::BTreeMap;
 use std::io;
 use std::net::IpAddr;
