@@ -9,10 +9,17 @@ mod connect;
 mod credentials;
 mod downloads;
 mod error;
+#[cfg(any(test, fuzzing))]
+mod fuzz;
 mod hosts;
+#[cfg(test)]
+#[path = "../../../tests/fuzz/mutate.rs"]
+mod mutate;
 mod repository;
 mod requests;
 mod search;
+#[cfg(test)]
+mod tests;
 mod tokens;
 mod trust;
 mod uploads;
@@ -20,6 +27,8 @@ mod uploads;
 pub use credentials::{Credentials, CredentialsError, decode_map_header, encode_map_header};
 pub use downloads::{DownloadReader, FileDownload};
 pub use error::{RegistryError, RegistryErrorKind};
+#[cfg(any(test, fuzzing))]
+pub use fuzz::check as fuzz_challenge;
 pub use hosts::{RegistryOptions, RegistryOptionsError, login_key};
 pub use repository::{FetchedManifest, Registries, Repository};
 pub use search::searched_registry;

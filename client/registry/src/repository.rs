@@ -25,7 +25,7 @@ use crate::connect::Connector;
 use crate::credentials::Credentials;
 use crate::error::{RegistryError, RegistryErrorKind};
 use crate::hosts::{Host, RegistryOptions, normalize_registry_name};
-use crate::requests::{RegistryRequest, empty_body, response_error};
+use crate::requests::{RegistryRequest, empty_body, resolve_location, response_error};
 use crate::trust::TlsConfigCache;
 
 /// Timeout for response headers. It is long because pull-through registries can be slow.
@@ -33,6 +33,9 @@ pub(crate) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Maximum tags listed per repository; further pages are not fetched.
 const MAX_TAGS: usize = 10_000;
+
+/// A registry that filters its tags can send empty pages. After more than these, the list counts as endless and fails.
+const MAX_EMPTY_TAG_PAGES: usize = 100;
 
 pub(crate) type Body = UnsyncBoxBody<Bytes, std::io::Error>;
 
@@ -225,18 +228,26 @@ impl Repository {
     /// # Errors
     /// If the registry does not return the tag list.
     pub async fn tags(&self) -> Result<Vec<String>, RegistryError> {
+        let endpoint = self.upstream();
+        let invalid =
+            |reason: String| RegistryError::unexpected(&endpoint.host.authority, format!("list of tags: {reason}"));
+
         let mut tags = Vec::new();
-        let mut next = Some("/tags/list".to_owned());
-        while let Some(path) = next.filter(|_| tags.len() < MAX_TAGS) {
-            let endpoint = self.upstream();
-            let response = self
-                .request(endpoint, &RegistryRequest::new(Method::GET, path, "pull"), empty_body())
-                .await?;
-            next = next_page_url(response.headers());
+        let mut empty_pages = 0;
+        let mut next = Some(self.repository_url(endpoint, "/tags/list").await?);
+        while let Some(url) = next.filter(|_| tags.len() < MAX_TAGS) {
+            let request = RegistryRequest::new(Method::GET, url.to_string(), "pull");
+            let response = self.request(endpoint, &request, empty_body()).await?;
+            next = next_page_link(response.headers())
+                .map(|link| resolve_location(&url, link).ok_or_else(|| invalid(format!("invalid link {link:?}"))))
+                .transpose()?;
+
             let bytes = self.read_limited_body(response, MAX_DOCUMENT).await?;
-            let page: TagListResponse = serde_json::from_slice(&bytes).map_err(|error| {
-                RegistryError::unexpected(&endpoint.host.authority, format!("list of tags: {error}"))
-            })?;
+            let page: TagListResponse = serde_json::from_slice(&bytes).map_err(|error| invalid(error.to_string()))?;
+            empty_pages += usize::from(page.tags.is_empty());
+            if empty_pages > MAX_EMPTY_TAG_PAGES {
+                return Err(invalid(format!("more than {MAX_EMPTY_TAG_PAGES} pages are empty")));
+            }
             tags.extend(page.tags);
         }
         Ok(tags)
@@ -284,12 +295,17 @@ fn manifest_request(method: Method, version: &str) -> RegistryRequest {
         .fold(request, |request, kind| request.header(ACCEPT, kind))
 }
 
-/// Extracts the next page's URL from a `Link: <URL>; rel="next"` header.
-fn next_page_url(headers: &HeaderMap) -> Option<String> {
-    let link = headers.get(LINK)?.to_str().ok()?;
-    let (url, rest) = link.trim().strip_prefix('<')?.split_once('>')?;
-    let is_next = rest.contains("next");
-    is_next.then(|| url.to_owned())
+/// Finds `<URL>; rel="next"` among the links of the `Link` headers. The URL may be relative.
+pub(crate) fn next_page_link(headers: &HeaderMap) -> Option<&str> {
+    let texts = headers
+        .get_all(LINK)
+        .into_iter()
+        .filter_map(|value| value.to_str().ok());
+    let mut links = texts.flat_map(|text| text.split('<').skip(1));
+    links.find_map(|link| {
+        let (url, parameters) = link.split_once('>')?;
+        parameters.contains("next").then_some(url)
+    })
 }
 
 pub(crate) fn sha256_digest(bytes: &[u8]) -> String {

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use berth_wire::docker::nullable;
 use bytes::Bytes;
-use http::header::{AUTHORIZATION, LOCATION, PROXY_AUTHORIZATION, USER_AGENT};
+use http::header::{AUTHORIZATION, LOCATION, PROXY_AUTHORIZATION, USER_AGENT, WWW_AUTHENTICATE};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode, Uri};
 use http_body_util::{BodyExt, Empty, Limited};
 use hyper::body::Incoming;
@@ -245,6 +245,7 @@ impl Repository {
     ) -> Result<Response<Incoming>, RegistryError> {
         let host = &endpoint.host.authority;
         let mut body = Some(body);
+        let mut has_left_host = false;
 
         for _ in 0..MAX_REDIRECTS {
             let request = self.build_request(method, &url, &headers, body.take().unwrap_or_else(empty_body));
@@ -257,7 +258,11 @@ impl Repository {
             let describe_request = || format!("Get \"{url}\"");
             let response = response
                 .map_err(|_| RegistryError::unreachable(&describe_request(), "timed out waiting for a response"))?;
-            let response = response.map_err(|error| RegistryError::unreachable(&describe_request(), error))?;
+            let mut response = response.map_err(|error| RegistryError::unreachable(&describe_request(), error))?;
+            // A challenge says where to send the password, which another host must not decide.
+            if has_left_host {
+                response.headers_mut().remove(WWW_AUTHENTICATE);
+            }
             if !response.status().is_redirection() || !matches!(*method, Method::GET | Method::HEAD) {
                 return Ok(response);
             }
@@ -272,6 +277,7 @@ impl Repository {
             }
             if !may_forward_credentials(&url, &next) {
                 headers.remove(AUTHORIZATION);
+                has_left_host = true;
             }
             url = next;
         }
@@ -317,7 +323,7 @@ fn check_no_tls_downgrade(endpoint: &RegistryEndpoint, from: &Uri, to: &Uri) -> 
 
 /// Whether credentials for one URL may be sent to another: only to the same host and port, and never from
 /// HTTPS to HTTP.
-fn may_forward_credentials(from: &Uri, to: &Uri) -> bool {
+pub(crate) fn may_forward_credentials(from: &Uri, to: &Uri) -> bool {
     let is_secure = |uri: &Uri| uri.scheme_str() == Some("https");
     let port = |uri: &Uri| {
         let default_port = if is_secure(uri) { 443 } else { 80 };
@@ -331,7 +337,7 @@ pub(crate) fn empty_body() -> Body {
     Empty::new().map_err(|never| match never {}).boxed_unsync()
 }
 
-/// Resolves a `Location` header against the request URL.
+/// Resolves the URL in a `Location` or `Link` header against the request URL.
 pub(crate) fn resolve_location(from: &Uri, to: &str) -> Option<Uri> {
     if to.starts_with("http://") || to.starts_with("https://") {
         return to.parse().ok();
@@ -339,6 +345,9 @@ pub(crate) fn resolve_location(from: &Uri, to: &str) -> Option<Uri> {
     let origin = format!("{}://{}", from.scheme_str()?, from.authority()?);
     if to.starts_with('/') {
         return format!("{origin}{to}").parse().ok();
+    }
+    if to.starts_with('?') {
+        return format!("{origin}{}{to}", from.path()).parse().ok();
     }
     let directory = from.path().rsplit_once('/').map_or("", |(directory, _)| directory);
     format!("{origin}{directory}/{to}").parse().ok()

@@ -34,12 +34,19 @@ pub(crate) struct Authorization {
     pub(crate) refresh_token: Option<String>,
 }
 
+/// Where the `Authorization` header for a challenge comes from.
+pub(crate) enum AuthorizationSource {
+    /// The credentials are the header.
+    Header(HeaderValue),
+    TokenServer(Box<TokenRequest>),
+}
+
 /// An HTTP request to a token server.
-struct TokenRequest {
-    method: Method,
-    url: String,
-    headers: HeaderMap,
-    body: String,
+pub(crate) struct TokenRequest {
+    pub(crate) method: Method,
+    pub(crate) url: Uri,
+    pub(crate) headers: HeaderMap,
+    pub(crate) body: String,
 }
 
 impl Repository {
@@ -51,16 +58,26 @@ impl Repository {
         challenge: &Challenge,
         scope: Option<&str>,
     ) -> Result<Authorization, RegistryError> {
+        match self.authorization_source(endpoint, challenge, scope)? {
+            AuthorizationSource::Header(header) => Ok(Authorization {
+                header,
+                refresh_token: None,
+            }),
+            AuthorizationSource::TokenServer(request) => self.fetch_token(endpoint, *request).await,
+        }
+    }
+
+    /// Decides which credentials go where. The arguments are those of [`Self::authorize`].
+    pub(crate) fn authorization_source(
+        &self,
+        endpoint: &RegistryEndpoint,
+        challenge: &Challenge,
+        scope: Option<&str>,
+    ) -> Result<AuthorizationSource, RegistryError> {
         let host = &endpoint.host.authority;
         // The credentials are the registry's, so a mirror never gets them.
         let credentials = self.credentials.as_ref().filter(|_| !endpoint.host.is_mirror);
-        let static_authorization = |text: &str| {
-            let header = sensitive_header(host, text)?;
-            Ok(Authorization {
-                header,
-                refresh_token: None,
-            })
-        };
+        let static_authorization = |text: &str| sensitive_header(host, text).map(AuthorizationSource::Header);
 
         let Challenge::Bearer {
             realm,
@@ -94,7 +111,7 @@ impl Repository {
         }
 
         let request = token_request(host, realm, query, credentials)?;
-        self.fetch_token(endpoint, realm, request).await
+        Ok(AuthorizationSource::TokenServer(Box::new(request)))
     }
 
     /// Whether the token server may receive the password: it must use TLS or be configured as insecure.
@@ -102,51 +119,52 @@ impl Repository {
         let Ok(uri) = realm.parse::<Uri>() else {
             return false;
         };
-        let authority = uri.authority().map_or("", |authority| authority.as_str());
-        let authority = authority.rsplit('@').next().unwrap_or_default();
+        // The connector dials this host and port, whatever else the URL's authority contains.
+        let port = uri.port_u16().map(|port| format!(":{port}")).unwrap_or_default();
+        let authority = format!("{}{port}", uri.host().unwrap_or_default());
         let is_on_insecure_registry_host =
-            endpoint.host.insecure && host_without_port(authority) == host_without_port(&endpoint.host.authority);
-        uri.scheme_str() == Some("https") || is_on_insecure_registry_host || self.options.is_insecure(authority)
+            endpoint.host.insecure && host_without_port(&authority) == host_without_port(&endpoint.host.authority);
+        uri.scheme_str() == Some("https") || is_on_insecure_registry_host || self.options.is_insecure(&authority)
     }
 
     /// Fetches a bearer token from the token server.
     async fn fetch_token(
         &self,
         endpoint: &RegistryEndpoint,
-        realm: &str,
         request: TokenRequest,
     ) -> Result<Authorization, RegistryError> {
         let host = &endpoint.host.authority;
-        let url: Uri = request
-            .url
-            .parse()
-            .map_err(|_| RegistryError::unexpected(host, format!("invalid token server URL {realm:?}")))?;
         let body = Full::new(Bytes::from(request.body))
             .map_err(|never| match never {})
             .boxed_unsync();
 
         let response = self
-            .send_with_redirects(endpoint, &request.method, url, request.headers, body)
+            .send_with_redirects(endpoint, &request.method, request.url, request.headers, body)
             .await?;
         if !response.status().is_success() {
             return Err(response_error(host, response).await);
         }
 
         let bytes = self.read_limited_body(response, MAX_DOCUMENT).await?;
-        let token: Token = serde_json::from_slice(&bytes)
-            .map_err(|error| RegistryError::unexpected(host, format!("the token cannot be read: {error}")))?;
-
-        // The token protocol allows either field; `access_token` is OAuth 2's name.
-        let bearer = if token.token.is_empty() {
-            &token.access_token
-        } else {
-            &token.token
-        };
-        Ok(Authorization {
-            header: sensitive_header(host, &format!("Bearer {bearer}"))?,
-            refresh_token: Some(token.refresh_token).filter(|token| !token.is_empty()),
-        })
+        parse_token(host, &bytes)
     }
+}
+
+/// Reads the body of a token server's response.
+pub(crate) fn parse_token(host: &str, body: &[u8]) -> Result<Authorization, RegistryError> {
+    let token: Token = serde_json::from_slice(body)
+        .map_err(|error| RegistryError::unexpected(host, format!("the token cannot be read: {error}")))?;
+
+    // The token protocol allows either field; `access_token` is OAuth 2's name.
+    let bearer = if token.token.is_empty() {
+        &token.access_token
+    } else {
+        &token.token
+    };
+    Ok(Authorization {
+        header: sensitive_header(host, &format!("Bearer {bearer}"))?,
+        refresh_token: Some(token.refresh_token).filter(|token| !token.is_empty()),
+    })
 }
 
 /// Builds a token request that uses basic auth, or the identity token from an earlier login.
@@ -156,6 +174,11 @@ fn token_request<'a>(
     mut query: Vec<(&'a str, &'a str)>,
     credentials: Option<&'a Credentials>,
 ) -> Result<TokenRequest, RegistryError> {
+    let parse_url = |url: &str| {
+        url.parse::<Uri>()
+            .map_err(|_| RegistryError::unexpected(host, format!("invalid token server URL {realm:?}")))
+    };
+
     let mut headers = HeaderMap::new();
     if let Some(login) = credentials.filter(|login| !login.identitytoken.is_empty()) {
         query.extend([
@@ -167,7 +190,7 @@ fn token_request<'a>(
         headers.insert(CONTENT_TYPE, content_type);
         return Ok(TokenRequest {
             method: Method::POST,
-            url: realm.to_owned(),
+            url: parse_url(realm)?,
             headers,
             body: form_encode(&query),
         });
@@ -184,7 +207,7 @@ fn token_request<'a>(
     let separator = if realm.contains('?') { '&' } else { '?' };
     Ok(TokenRequest {
         method: Method::GET,
-        url: format!("{realm}{separator}{}", form_encode(&query)),
+        url: parse_url(&format!("{realm}{separator}{}", form_encode(&query)))?,
         headers,
         body: String::new(),
     })
@@ -227,6 +250,8 @@ mod tests {
             ("registry.lan:5000", "http://auth.example.org/token", false),
             ("localhost:5000", "http://127.0.0.1:5001/token", true),
             ("localhost:5000", "http://localhost@auth.example.org/token", false),
+            ("localhost:5000", "http://[::1]:5001/token", true),
+            ("localhost:5000", "http://[@0::1]/token", false),
             ("localhost:5000", "token", false),
         ] {
             let repository = registries.repository(registry, "app", None);
