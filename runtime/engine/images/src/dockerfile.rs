@@ -1,6 +1,8 @@
 //! Dockerfile parser: instructions with their line numbers, flags and heredocs. It does no I/O and leaves
 //! interpretation to the builder.
 
+#[cfg(any(test, fuzzing))]
+pub(crate) mod fuzz;
 mod here_document;
 mod lines;
 

@@ -17,6 +17,9 @@ mod implicit_dirs;
 mod incoming;
 mod init_layer;
 mod merged;
+#[cfg(test)]
+#[path = "../../../../tests/fuzz/mutate.rs"]
+mod mutate;
 mod outgoing;
 mod permissions;
 mod platform;
@@ -38,6 +41,8 @@ pub use changes::{
 pub use copying::{CopyFilter, CopySource, is_archive, matching_names, open_file};
 pub use diff::{CommitOptions, DiffEntry, DiffKind, open_dir_beneath};
 pub use disk_space::{SPACE_CHECK_INTERVAL_BYTES, check_free_space};
+#[cfg(any(test, fuzzing))]
+pub use dockerfile::fuzz::check as fuzz_dockerfile;
 pub use dockerfile::{Dockerfile, DockerfileError, HereDocument, Instruction, Keyword};
 pub use error::{ArchiveError, ImageError, ImageErrorKind};
 pub use extraction::{ExtractOptions, copy_tree, extract, extract_in_rootfs};

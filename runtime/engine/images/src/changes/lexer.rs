@@ -2,6 +2,14 @@
 
 use berth_archive::name_matches;
 
+/// Expansion recurses for each nested `${}`, so deeper braces are an error rather than a stack overflow.
+const MAX_BRACE_DEPTH: usize = 100;
+
+/// How much the variables may add to one text, which is as much as a whole Dockerfile. More is an error, because a few
+/// lines that each double a value would fill the memory.
+const MAX_EXPANDED_BYTES: usize = berth_wire::build_context::MAX_DOCKERFILE_BYTES;
+const TOO_LARGE: &str = "the variables expand to more than 4 MiB";
+
 /// The variables and escape character used for expansion.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct ExpansionScope<'a> {
@@ -15,6 +23,21 @@ impl<'a> ExpansionScope<'a> {
     fn value(&self, name: &str) -> Option<&'a str> {
         let mut entries = self.variables.iter();
         entries.find_map(|entry| entry.strip_prefix(name)?.strip_prefix('='))
+    }
+}
+
+/// The bytes that variables may still add to a text.
+struct Budget(usize);
+
+impl Budget {
+    fn new() -> Self {
+        Self(MAX_EXPANDED_BYTES)
+    }
+
+    fn append(&mut self, output: &mut String, value: &str) -> Result<(), &'static str> {
+        self.0 = self.0.checked_sub(value.len()).ok_or(TOO_LARGE)?;
+        output.push_str(value);
+        Ok(())
     }
 }
 
@@ -46,6 +69,7 @@ fn tokenize(
     let mut tokens = Vec::new();
     let mut token: Option<ShellToken> = None;
     let mut quote: Option<char> = None;
+    let mut budget = Budget::new();
     let mut rest = text.chars();
 
     while let Some(char) = rest.next() {
@@ -69,9 +93,10 @@ fn tokenize(
                 None => return Err("trailing backslash"),
             },
             (escape, None) if escape == scope.escape => token.text.push(rest.next().ok_or("trailing backslash")?),
-            ('$', None | Some('"')) => token
-                .text
-                .push_str(&expand_variable(&mut rest, scope, parse_as_single_token)?),
+            ('$', None | Some('"')) => {
+                let value = expand_variable(&mut rest, scope, parse_as_single_token)?;
+                budget.append(&mut token.text, &value)?;
+            }
             ('=', None) if token.equals_offset.is_none() => {
                 token.equals_offset = Some(token.text.len());
                 token.text.push('=');
@@ -127,7 +152,7 @@ fn expand_variable(
         return Ok(scope.value(name).unwrap_or_default().to_owned());
     };
 
-    let end = find_closing_brace(inner, scope.escape).ok_or("missing closing brace")?;
+    let end = find_closing_brace(inner, scope.escape)?;
     let (expression, after) = (&inner[..end], &inner[end + 1..]);
     *rest = after.chars();
     let (name, operator) = expression.split_at(variable_name_len(expression));
@@ -138,19 +163,20 @@ fn expand_variable(
 }
 
 /// Finds the `}` that matches an already consumed `{`.
-fn find_closing_brace(text: &str, escape: char) -> Option<usize> {
+fn find_closing_brace(text: &str, escape: char) -> Result<usize, &'static str> {
     let mut depth = 0;
     let mut chars = text.char_indices();
     while let Some((at, ch)) = chars.next() {
         match ch {
             ch if ch == escape => drop(chars.next()),
+            '{' if depth == MAX_BRACE_DEPTH => return Err("braces are nested too deeply"),
             '{' => depth += 1,
-            '}' if depth == 0 => return Some(at),
+            '}' if depth == 0 => return Ok(at),
             '}' => depth -= 1,
             _ => {}
         }
     }
-    None
+    Err("missing closing brace")
 }
 
 /// Applies a shell parameter expansion operator, such as `${NAME:-default}`. `value` is `None` if the variable is
@@ -189,7 +215,7 @@ fn apply_modifier(
             let replaces_all = operator[1..].starts_with('/');
             let operands = &operator[1 + usize::from(replaces_all)..];
             let (old, new) = split_at_slash(operands).ok_or("a / is missing in ${}")?;
-            Ok(replace_pattern(text, &pattern(old)?, &word(new)?, replaces_all))
+            replace_pattern(text, &pattern(old)?, &word(new)?, replaces_all)
         }
         _ => Err("unsupported modifier in ${}"),
     }
@@ -227,11 +253,12 @@ fn escape_brackets(pattern: &str) -> String {
 /// Expands variables in a heredoc. Quotes are literal, and a backslash escapes any character.
 pub(crate) fn expand_heredoc(text: &str, scope: ExpansionScope<'_>) -> Result<String, &'static str> {
     let mut output = String::new();
+    let mut budget = Budget::new();
     let mut rest = text.chars();
     while let Some(ch) = rest.next() {
         match ch {
             ch if ch == scope.escape => output.extend(rest.next()),
-            '$' => output.push_str(&expand_variable(&mut rest, scope, expand_heredoc)?),
+            '$' => budget.append(&mut output, &expand_variable(&mut rest, scope, expand_heredoc)?)?,
             ch => output.push(ch),
         }
     }
@@ -241,6 +268,7 @@ pub(crate) fn expand_heredoc(text: &str, scope: ExpansionScope<'_>) -> Result<St
 /// Expands variables as a shell does inside double quotes.
 pub(crate) fn expand_variables(text: &str, scope: ExpansionScope<'_>) -> Result<String, &'static str> {
     let mut output = String::new();
+    let mut budget = Budget::new();
     let mut rest = text.chars();
     while let Some(ch) = rest.next() {
         match ch {
@@ -250,7 +278,7 @@ pub(crate) fn expand_variables(text: &str, scope: ExpansionScope<'_>) -> Result<
                 Some(next) => output.extend([ch, next]),
                 None => output.push(ch),
             },
-            '$' => output.push_str(&expand_variable(&mut rest, scope, expand_variables)?),
+            '$' => budget.append(&mut output, &expand_variable(&mut rest, scope, expand_variables)?)?,
             ch => output.push(ch),
         }
     }
@@ -276,15 +304,16 @@ fn strip_pattern<'a>(text: &'a str, pattern: &str, at_front: bool, longest: bool
 }
 
 /// Replaces the first greedy match of a glob pattern, or all matches.
-fn replace_pattern(text: &str, pattern: &str, new: &str, replaces_all: bool) -> String {
+fn replace_pattern(text: &str, pattern: &str, new: &str, replaces_all: bool) -> Result<String, &'static str> {
     let mut output = String::new();
+    let mut budget = Budget::new();
     let mut rest = text;
     while let Some(first) = rest.chars().next() {
         let ends = rest.char_indices().map(|(at, ch)| at + ch.len_utf8());
         let longest = ends.rev().find(|end| name_matches(pattern, &rest[..*end]));
         match longest {
             Some(end) => {
-                output.push_str(new);
+                budget.append(&mut output, new)?;
                 rest = &rest[end..];
                 if !replaces_all {
                     break;
@@ -296,7 +325,7 @@ fn replace_pattern(text: &str, pattern: &str, new: &str, replaces_all: bool) -> 
             }
         }
     }
-    output + rest
+    Ok(output + rest)
 }
 
 #[cfg(test)]
@@ -328,6 +357,31 @@ mod tests {
         }
         for text in ["'a", "\"a", "a\\", "${a", "${a!b}", "${a:}", "${NONE:?}", "${}"] {
             split_and_expand(text, scope).unwrap_err();
+        }
+    }
+
+    #[test]
+    fn expansion_is_limited_in_depth_and_size() {
+        let env = ["V=1234".to_owned(), format!("MIB={}", "x".repeat(1 << 20))];
+        let scope = ExpansionScope {
+            variables: &env,
+            escape: '\\',
+        };
+        let nested = |start: &str, depth: usize| format!("{}x{}", start.repeat(depth), "}".repeat(depth));
+        let too_large = Err("the variables expand to more than 4 MiB");
+
+        for (text, expected) in [
+            (nested("${NONE:-", 100), Ok(1)),
+            (nested("${NONE:-", 100_000), Err("braces are nested too deeply")),
+            (nested("${V//?/", 11), Ok(4 << 20)),
+            (nested("${V//?/", 12), too_large),
+            ("$MIB ".repeat(4), Ok((4 << 20) + 4)),
+            ("$MIB ".repeat(5), too_large),
+        ] {
+            for expand in [expand_variables, expand_heredoc, parse_as_single_token] {
+                assert_eq!(expand(&text, scope).map(|text| text.len()), expected, "{text:.40}");
+            }
+            assert_eq!(split_and_expand(&text, scope).err(), expected.err(), "{text:.40}");
         }
     }
 
