@@ -309,10 +309,11 @@ fn is_hop_by_hop(name: &str) -> bool {
     )
 }
 
-/// Includes the spellings with underscores, which CGI and similar interfaces cannot distinguish.
+/// Includes the spellings with underscores, dots or other signs, which CGI and PHP cannot distinguish.
 fn claims_origin(name: &str) -> bool {
-    if name.contains('_') {
-        return claims_origin(&name.replace('_', "-"));
+    let stands_for_hyphen = |letter: char| letter != '-' && !letter.is_ascii_alphanumeric();
+    if name.contains(stands_for_hyphen) {
+        return claims_origin(&name.replace(stands_for_hyphen, "-"));
     }
     name.starts_with("x-forwarded-") || matches!(name, "forwarded" | "x-real-ip")
 }

@@ -11,6 +11,9 @@ mod forward;
 mod gate;
 mod head;
 mod limits;
+#[cfg(test)]
+#[path = "../../../../tests/fuzz/mutate.rs"]
+mod mutate;
 mod path;
 mod pool;
 mod proxy;
@@ -30,6 +33,8 @@ pub use certificate::{CertificateError, CertificateInfo, check_certificate};
 pub use head::Scheme;
 pub use limits::Limits;
 pub use proxy::Proxy;
+#[cfg(any(test, fuzzing))]
+pub use respond::fuzz::check as fuzz_proxy;
 pub use table::{Action, Backend, Endpoint, Protocol, Report, Route, Table};
 pub use tally::ReasonCount;
 pub use users::{UsersError, check_users};

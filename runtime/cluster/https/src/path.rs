@@ -25,6 +25,12 @@ pub(crate) fn normalize(path: &str) -> Option<Cow<'_, [u8]>> {
     Some(Cow::Owned(normal))
 }
 
+/// Drops the `;parameters` of each segment, and decodes nothing.
+pub(crate) fn without_parameters(path: &str) -> String {
+    let names = path.split('/').filter_map(|segment| segment.split(';').next());
+    Vec::from_iter(names).join("/")
+}
+
 /// Whether `path` begins with the whole segments of `prefix`.
 pub(crate) fn is_below(path: &[u8], prefix: &[u8]) -> bool {
     matches!(path.strip_prefix(prefix), Some([] | [b'/', ..]))

@@ -1,5 +1,8 @@
 //! Decides what happens to a request, and builds its response.
 
+#[cfg(any(test, fuzzing))]
+pub(crate) mod fuzz;
+
 use std::net::IpAddr;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
@@ -177,12 +180,21 @@ impl Responder {
 
     /// `None` if the name has routes, but none for this path.
     fn find_rule<'a>(&self, routing: &'a Routing, name: &str, path: &str) -> Result<Option<&'a Rule>, Reason> {
-        let normal = path::normalize(path).ok_or(Reason::DotSegment)?;
-        let site = routing.site(name).ok_or(match self.origin.scheme {
-            Scheme::Http => Reason::UnknownName,
-            Scheme::Https => Reason::Misdirected,
-        })?;
-        routing::find(site, path, &normal)
+        let find = |reading: &str| {
+            let normal = path::normalize(reading).ok_or(Reason::DotSegment)?;
+            let site = routing.site(name).ok_or(match self.origin.scheme {
+                Scheme::Http => Reason::UnknownName,
+                Scheme::Https => Reason::Misdirected,
+            })?;
+            routing::find(site, path, &normal)
+        };
+
+        let rule = find(path)?;
+        // A servlet drops the parameters before it decodes, so for it an encoded slash does not end them.
+        if path.contains(';') {
+            find(&path::without_parameters(path))?;
+        }
+        Ok(rule)
     }
 
     /// The paths that the proxy serves under every name.

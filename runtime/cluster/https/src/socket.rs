@@ -36,6 +36,7 @@ pub(crate) fn configure(stream: &TcpStream) -> io::Result<()> {
 }
 
 /// What a trusted peer sent first.
+#[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Preamble {
     /// No PROXY header.
     Absent,
@@ -98,7 +99,7 @@ impl Socket {
 
 /// Returns the length and content of the PROXY header, or `None` if it is malformed. It is pending while `start` is too
 /// short to decide.
-fn parse_preamble(start: &[u8]) -> Poll<Option<(usize, Preamble)>> {
+pub(crate) fn parse_preamble(start: &[u8]) -> Poll<Option<(usize, Preamble)>> {
     let may_be = |signature: &[u8]| start.starts_with(signature) || signature.starts_with(start);
     if may_be(v2::PROTOCOL_PREFIX) {
         parse_binary_preamble(start)
@@ -127,11 +128,11 @@ fn parse_binary_preamble(start: &[u8]) -> Poll<Option<(usize, Preamble)>> {
 
 /// Parses version 1 of the PROXY protocol.
 fn parse_text_preamble(start: &[u8]) -> Poll<Option<(usize, Preamble)>> {
-    // The parser takes some partial lines for malformed ones.
-    if !start.contains(&b'\n') {
+    // The parser takes some partial lines for malformed ones, and reads past a line feed into the request.
+    let Some(end) = start.iter().position(|&byte| byte == b'\n') else {
         return Poll::Pending;
-    }
-    let Ok(header) = v1::Header::try_from(start) else {
+    };
+    let Ok(header) = v1::Header::try_from(&start[..=end]) else {
         return Poll::Ready(None);
     };
 

@@ -56,6 +56,7 @@ async fn the_host_and_the_longest_prefix_choose_the_service() {
         "/api%2fx",
         "/api\\x",
         "/api;x/y",
+        "/;x%2Fy/api",
         "/api//v2",
         "/api/v%32",
     ];
