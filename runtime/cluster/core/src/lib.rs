@@ -42,6 +42,9 @@ mod https;
 mod identity;
 mod local_engine;
 mod membership;
+#[cfg(test)]
+#[path = "../../../../tests/fuzz/mutate.rs"]
+mod mutate;
 mod network;
 mod remedies;
 mod repository;
@@ -75,5 +78,9 @@ pub use membership::roles::{
 };
 pub use membership::store_flags::ClientPorts;
 pub use repository::all_snapshots;
+#[cfg(any(test, fuzzing))]
+pub use router::fuzz::check as fuzz_router;
 pub use secrets::detach_task_files;
+#[cfg(any(test, fuzzing))]
+pub use transport::fuzz::check as fuzz_transport;
 pub use transport::relay::{HostFilter, RelayHandle, in_process_client};

@@ -48,6 +48,8 @@ mod events;
 pub(crate) mod filters;
 mod find;
 mod forward;
+#[cfg(any(test, fuzzing))]
+pub(crate) mod fuzz;
 pub(crate) mod images;
 mod info;
 mod lists;

@@ -4,6 +4,8 @@ pub(crate) mod client_frame;
 pub(crate) mod engine_api;
 pub(crate) mod engines;
 pub(crate) mod first_request;
+#[cfg(any(test, fuzzing))]
+pub(crate) mod fuzz;
 pub(crate) mod http;
 pub(crate) mod outbound;
 pub(crate) mod relay;

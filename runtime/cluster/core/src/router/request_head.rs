@@ -3,9 +3,9 @@
 use std::io;
 
 use bytes::{Buf as _, Bytes, BytesMut};
+use http::Uri;
 use percent_encoding::{AsciiSet, CONTROLS, percent_decode_str, utf8_percent_encode};
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::net::UnixStream;
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 
 use crate::transport::http::url_encode;
 
@@ -17,8 +17,16 @@ const MAX_HEADER_BYTES: usize = 64 << 10;
 const MAX_HEADERS: usize = 100;
 /// Maximum size of a request body that the router buffers.
 const MAX_BODY_BYTES: usize = 4 << 20;
-/// Some minimal clients put unescaped JSON in the URL. The engines accept that, but `http::Uri` does not.
-const CHARS_TO_ESCAPE: &AsciiSet = &CONTROLS.add(b'"').add(b'<').add(b'>').add(b'`').add(b'{').add(b'}');
+/// Some minimal clients put unescaped JSON in the URL. The engines accept that, but `http::Uri` does not, and it
+/// drops all that follows a `#`.
+const CHARS_TO_ESCAPE: &AsciiSet = &CONTROLS
+    .add(b'"')
+    .add(b'#')
+    .add(b'<')
+    .add(b'>')
+    .add(b'`')
+    .add(b'{')
+    .add(b'}');
 
 /// A parsed HTTP request line and headers.
 #[derive(Debug, Clone)]
@@ -40,7 +48,10 @@ fn malformed_request_error(why: impl ToString) -> io::Error {
 impl RequestHead {
     /// Reads a request's headers, starting with the buffered `bytes`. Returns `None` if the client closes the
     /// connection.
-    pub(super) async fn read(client: &mut UnixStream, mut bytes: BytesMut) -> io::Result<Option<RequestHead>> {
+    pub(super) async fn read(
+        client: &mut (impl AsyncRead + Unpin),
+        mut bytes: BytesMut,
+    ) -> io::Result<Option<RequestHead>> {
         bytes.reserve(4096);
         loop {
             if let Some(head) = Self::parse(&bytes)? {
@@ -56,7 +67,10 @@ impl RequestHead {
     }
 
     /// If the request allows keep-alive, reads its body. Returns any pipelined bytes after it.
-    pub(super) async fn prepare_keep_alive(&mut self, client: &mut UnixStream) -> io::Result<BytesMut> {
+    pub(super) async fn prepare_keep_alive(
+        &mut self,
+        client: &mut (impl AsyncRead + AsyncWrite + Unpin),
+    ) -> io::Result<BytesMut> {
         // Older clients hijack the connection on these routes without an `Upgrade` header.
         let segments = self.segments();
         let is_stream = match &segments[..] {
@@ -66,7 +80,7 @@ impl RequestHead {
         let is_closing = self
             .header("connection")
             .is_some_and(|value| value.eq_ignore_ascii_case(b"close"));
-        let is_open_ended = self.header("transfer-encoding").is_some() || self.content_length() > MAX_BODY_BYTES;
+        let is_open_ended = !self.has_clear_length() || self.content_length() > MAX_BODY_BYTES;
         if is_stream || is_closing || is_open_ended || self.is_upgrade() {
             return Ok(BytesMut::new());
         }
@@ -86,6 +100,13 @@ impl RequestHead {
 
     pub(super) fn has_body(&self) -> bool {
         self.content_length() > 0 || self.header("transfer-encoding").is_some()
+    }
+
+    /// Whether the head says where the body ends. If not, a body could be taken for the next request.
+    fn has_clear_length(&self) -> bool {
+        let length = self.content_length().to_string();
+        let mut lengths = (self.headers.iter()).filter(|(name, _)| name.eq_ignore_ascii_case("content-length"));
+        self.header("transfer-encoding").is_none() && lengths.all(|(_, value)| value == length.as_bytes())
     }
 
     fn content_length(&self) -> usize {
@@ -116,7 +137,7 @@ impl RequestHead {
 
         Ok(Some(RequestHead {
             method: request.method.unwrap_or_default().to_owned(),
-            target: utf8_percent_encode(request.path.unwrap_or_default(), CHARS_TO_ESCAPE).to_string(),
+            target: path_and_query(request.path.unwrap_or_default()),
             headers,
             rest,
             is_reusable: false,
@@ -175,7 +196,7 @@ impl RequestHead {
     /// Parses a boolean query parameter.
     pub(super) fn flag(&self, name: &str) -> bool {
         let value = self.parameter(name).unwrap_or_default().to_ascii_lowercase();
-        !matches!(value.as_str(), "" | "0" | "no" | "false" | "none")
+        !matches!(value.trim(), "" | "0" | "no" | "false" | "none")
     }
 
     pub(super) fn query(&self) -> &str {
@@ -207,19 +228,17 @@ impl RequestHead {
 
     /// All values of a parameter that may be repeated.
     pub(super) fn parameters(&self, name: &str) -> impl Iterator<Item = String> {
-        let pairs = self.query().split('&').filter_map(|pair| pair.split_once('='));
-        pairs.filter(move |(known, _)| *known == name).map(|(_, value)| {
-            percent_decode_str(&value.replace('+', " "))
-                .decode_utf8_lossy()
-                .into_owned()
-        })
+        self.pairs().filter_map(move |pair| value_of(pair, name))
+    }
+
+    fn pairs(&self) -> impl Iterator<Item = &str> {
+        self.query().split('&').filter(|pair| !pair.is_empty())
     }
 
     /// The request target with a query parameter replaced. An empty value removes it.
     pub(super) fn with_parameter(&self, name: &str, value: &str) -> String {
         let path = self.target.split('?').next().unwrap_or_default();
-        let others = self.query().split('&');
-        let others = others.filter(|pair| !pair.is_empty() && pair.split('=').next() != Some(name));
+        let others = self.pairs().filter(|pair| value_of(pair, name).is_none());
         let mut pairs: Vec<String> = others.map(str::to_owned).collect();
         if !value.is_empty() {
             pairs.push(format!("{name}={}", url_encode(value)));
@@ -232,13 +251,17 @@ impl RequestHead {
     }
 
     /// Reads the whole body, leaving it buffered for forwarding.
-    pub(super) async fn read_body(&mut self, client: &mut UnixStream) -> io::Result<Bytes> {
+    pub(super) async fn read_body(&mut self, client: &mut (impl AsyncRead + AsyncWrite + Unpin)) -> io::Result<Bytes> {
         let body = self.read_body_up_to(client, MAX_BODY_BYTES).await?;
         body.ok_or_else(|| malformed_request_error("request body is too large"))
     }
 
     /// Reads the body, or returns `None` if it exceeds `limit`. It can still be forwarded in that case.
-    pub(super) async fn read_body_up_to(&mut self, client: &mut UnixStream, limit: usize) -> io::Result<Option<Bytes>> {
+    pub(super) async fn read_body_up_to(
+        &mut self,
+        client: &mut (impl AsyncRead + AsyncWrite + Unpin),
+        limit: usize,
+    ) -> io::Result<Option<Bytes>> {
         // The client waits for this before it sends the body. The header is removed, so that the engine does not repeat
         // it.
         if self.header("expect").is_some() {
@@ -246,8 +269,8 @@ impl RequestHead {
             client.write_all(b"HTTP/1.1 100 Continue\r\n\r\n").await?;
         }
 
-        let length = self.content_length();
         let is_chunked = self.header("transfer-encoding").is_some();
+        let length = if is_chunked { 0 } else { self.content_length() };
         loop {
             let body = if is_chunked {
                 decode_chunked(&self.rest)?
@@ -267,6 +290,27 @@ impl RequestHead {
             }
         }
     }
+}
+
+/// Escapes a request's target, and drops the scheme and host of a whole URL, as an engine does.
+fn path_and_query(target: &str) -> String {
+    let escaped = utf8_percent_encode(target, CHARS_TO_ESCAPE).to_string();
+    let uri = escaped.parse::<Uri>().unwrap_or_default();
+    match (uri.scheme(), uri.path_and_query()) {
+        (Some(_), Some(target)) => target.to_string(),
+        _ => escaped,
+    }
+}
+
+/// The value of a query's pair, if it has this name. As in an engine, a name may be encoded, and `=` may be missing.
+fn value_of(pair: &str, name: &str) -> Option<String> {
+    let decode = |text: &str| {
+        percent_decode_str(&text.replace('+', " "))
+            .decode_utf8_lossy()
+            .into_owned()
+    };
+    let (known, value) = pair.split_once('=').unwrap_or((pair, ""));
+    (decode(known) == name).then(|| decode(value))
 }
 
 /// Decodes a chunked body. Returns `None` until the last chunk has arrived.

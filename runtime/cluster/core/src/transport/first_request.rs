@@ -12,7 +12,7 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Debug)]
 pub(crate) struct FirstRequest {
-    /// All bytes read from the client connection so far.
+    /// All bytes read from the client connection so far, from the request line on.
     pub(crate) bytes: Vec<u8>,
 }
 
@@ -28,6 +28,10 @@ impl FirstRequest {
                 if bytes.len() > MAX_HEADER_BYTES || client.read_buf(&mut bytes).await? == 0 {
                     return Err(io::ErrorKind::InvalidData.into());
                 }
+
+                // A server ignores empty lines before the request line (RFC 9112, section 2.2).
+                let ignored = bytes.iter().take_while(|byte| matches!(byte, b'\r' | b'\n')).count();
+                bytes.drain(..ignored);
             }
             Ok(Self { bytes })
         };
