@@ -31,10 +31,14 @@ fn berth() -> Berth {
 }
 
 /// The path of the probe program that runs inside containers. It is compiled once, statically, so that it
-/// needs no libraries from the image.
+/// needs no libraries from the image. A machine without a compiler names it in `BERTH_TEST_PROBE`.
 fn probe_program_path() -> &'static Path {
     static PROBE_PATH: OnceLock<PathBuf> = OnceLock::new();
     PROBE_PATH.get_or_init(|| {
+        if let Some(given) = std::env::var_os("BERTH_TEST_PROBE") {
+            return given.into();
+        }
+
         let mut hasher = DefaultHasher::new();
         include_str!("probe.c").hash(&mut hasher);
         let program = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("probe-{:x}", hasher.finish()));

@@ -69,18 +69,28 @@ const BLOCKED_SYSCALLS: &[(&str, i64, &str)] = &[
     ("pidfd_getfd", libc::SYS_pidfd_getfd, EPERM),
     ("process_madvise", libc::SYS_process_madvise, EPERM),
     // Obsolete system calls.
-    ("uselib", libc::SYS_uselib, EPERM),
-    ("ustat", libc::SYS_ustat, EPERM),
-    ("sysfs", libc::SYS_sysfs, EPERM),
     ("lookup_dcookie", libc::SYS_lookup_dcookie, EPERM),
-    ("create_module", 174, EPERM),
-    ("get_kernel_syms", 177, EPERM),
-    ("query_module", 178, EPERM),
     ("nfsservctl", libc::SYS_nfsservctl, EPERM),
-    ("vserver", libc::SYS_vserver, EPERM),
-    ("_sysctl", libc::SYS__sysctl, EPERM),
-    // An unassigned system call number, and the x32 ABI.
+    // An unassigned system call number.
     ("number 999", 999, ENOSYS),
+    // What only x86-64 has: more obsolete calls, and the x32 ABI.
+    #[cfg(target_arch = "x86_64")]
+    ("uselib", libc::SYS_uselib, EPERM),
+    #[cfg(target_arch = "x86_64")]
+    ("ustat", libc::SYS_ustat, EPERM),
+    #[cfg(target_arch = "x86_64")]
+    ("sysfs", libc::SYS_sysfs, EPERM),
+    #[cfg(target_arch = "x86_64")]
+    ("create_module", 174, EPERM),
+    #[cfg(target_arch = "x86_64")]
+    ("get_kernel_syms", 177, EPERM),
+    #[cfg(target_arch = "x86_64")]
+    ("query_module", 178, EPERM),
+    #[cfg(target_arch = "x86_64")]
+    ("vserver", libc::SYS_vserver, EPERM),
+    #[cfg(target_arch = "x86_64")]
+    ("_sysctl", libc::SYS__sysctl, EPERM),
+    #[cfg(target_arch = "x86_64")]
     ("getpid of x32", 0x4000_0000 + libc::SYS_getpid, ENOSYS),
 ];
 
@@ -112,6 +122,34 @@ const BLOCKED_SYSCALLS_I386: &[(&str, u32, &str)] = &[
     ("clone3", 435, ENOSYS),
     ("vm86", 166, EPERM),
     ("vm86old", 113, EPERM),
+];
+
+/// Blocked system calls of the 32-bit ARM ABI, with the numbers of Linux's `unistd-eabi.h`.
+#[cfg(target_arch = "aarch64")]
+const BLOCKED_SYSCALLS_ARM32: &[(&str, u32, &str)] = &[
+    ("mount", 21, EPERM),
+    ("umount2", 52, EPERM),
+    ("reboot", 88, EPERM),
+    ("swapon", 87, EPERM),
+    ("settimeofday", 79, EPERM),
+    ("init_module", 128, EPERM),
+    ("delete_module", 129, EPERM),
+    ("pivot_root", 218, EPERM),
+    ("kexec_load", 347, EPERM),
+    ("add_key", 309, EPERM),
+    ("request_key", 310, EPERM),
+    ("keyctl", 311, EPERM),
+    ("unshare", 337, EPERM),
+    ("perf_event_open", 364, EPERM),
+    ("open_by_handle_at", 371, EPERM),
+    ("setns", 375, EPERM),
+    ("finit_module", 379, EPERM),
+    ("bpf", 386, EPERM),
+    ("userfaultfd", 388, EPERM),
+    ("io_uring_setup", 425, EPERM),
+    ("open_tree", 428, EPERM),
+    ("fsopen", 430, EPERM),
+    ("clone3", 435, ENOSYS),
 ];
 
 /// System calls that are allowed or blocked depending on their arguments.
@@ -225,6 +263,24 @@ fn i386_abi_does_not_bypass_seccomp() {
         .iter()
         .map(|(name, _, expected)| (*name, *expected));
     assert_results(&results, expected.chain(ordinary), |name| ignored.contains(&name));
+    fixture.finish();
+}
+
+/// Unlike on x86-64, only a 32-bit program can use the 32-bit ABI.
+#[cfg(target_arch = "aarch64")]
+#[test]
+fn arm32_abi_does_not_bypass_seccomp() {
+    let Ok(program) = std::env::var("BERTH_TEST_PROBE_32") else {
+        return berth_harness::report_skip("32-bit programs, without BERTH_TEST_PROBE_32");
+    };
+    let mut fixture = Fixture::new();
+    fixture.probe_mount = format!("{program}:/probe:ro");
+
+    let cases = [BLOCKED_SYSCALLS_ARM32, &[("getpid", 20, "OK")]].concat();
+    let calls: Vec<String> = cases.iter().map(|(_, number, _)| number.to_string()).collect();
+    let results = try_syscalls(&fixture, &[], &calls);
+    let expected = cases.iter().map(|(name, _, expected)| (*name, *expected));
+    assert_results(&results, expected, |_| false);
     fixture.finish();
 }
 

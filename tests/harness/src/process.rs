@@ -196,6 +196,6 @@ fn is_built_berth(program: &Path) -> bool {
 /// Waits for an unreaped child to exit. Returns false on timeout.
 fn exits_within(child: &Child, timeout: Duration) -> bool {
     let process = pidfd_open(rustix::process::Pid::from_child(child), PidfdFlags::empty()).unwrap();
-    let timeout = timeout.try_into().unwrap();
+    let timeout = crate::wait::scaled(timeout).try_into().unwrap();
     rustix::io::retry_on_intr(|| poll(&mut [PollFd::new(&process, PollFlags::IN)], Some(&timeout))).unwrap() > 0
 }

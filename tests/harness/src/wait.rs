@@ -18,6 +18,12 @@ const MAX_SLEEP_FACTOR: u32 = 15;
 const SLOW_POLL_MAX_SLEEP_FACTOR: u32 = 100;
 const MAX_BACKOFF: Duration = Duration::from_millis(700);
 
+/// The timeout, multiplied by `BERTH_TEST_SLOWDOWN` on an emulated processor.
+pub(crate) fn scaled(timeout: Duration) -> Duration {
+    let slowdown = std::env::var("BERTH_TEST_SLOWDOWN").map_or(1, |text| text.parse().unwrap());
+    timeout * slowdown
+}
+
 /// Polls `condition` until it returns a value, for at most `timeout`.
 ///
 /// # Panics
@@ -44,6 +50,7 @@ fn poll_until<T>(
     max_sleep_factor: u32,
     condition: &mut dyn FnMut() -> Option<T>,
 ) -> T {
+    let timeout = scaled(timeout);
     let start = Instant::now();
     let deadline = start + timeout;
     loop {

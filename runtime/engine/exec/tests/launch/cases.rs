@@ -247,15 +247,14 @@ fn credentials_and_capabilities_are_applied(world: &LaunchFixture) {
 }
 
 fn seccomp_filter_blocks_syscall(world: &LaunchFixture) {
-    if !cfg!(target_arch = "x86_64") {
-        println!("skipped: the seccomp filter of this test is for x86_64");
-        return;
-    }
+    // The number of `mkdir`, or of `mkdirat` where that is missing.
+    let mkdir = if cfg!(target_arch = "x86_64") { 83 } else { 34 };
+
     // Load the syscall number; `mkdir` gets `EPERM`, everything else is allowed.
     let instruction = |code: u64, jt: u64, jf: u64, k: u64| code | jt << 16 | jf << 24 | k << 32;
     let program = vec![
         instruction(0x20, 0, 0, 0),
-        instruction(0x15, 0, 1, 83),
+        instruction(0x15, 0, 1, mkdir),
         instruction(0x06, 0, 0, 0x0005_0001),
         instruction(0x06, 0, 0, 0x7fff_0000),
     ];
