@@ -44,7 +44,7 @@ pub(crate) fn unix_time_ms() -> i64 {
 
 /// How far an applied entry's timestamp may trail the local estimate of cluster time (the replicated clock
 /// for TTLs). A larger gap means that the member is catching up or that cluster time was paused.
-const LAG_THRESHOLD_MS: i64 = 2_000;
+const LAG_THRESHOLD_MS: i64 = 500;
 
 /// If applied entries' timestamps trail the local estimate of cluster time (the replicated clock for TTLs)
 /// for this long, assume that cluster time was paused.
@@ -74,8 +74,8 @@ impl ClockOffsets {
         ClockOffsets { cluster: 0, wall: 0 }
     }
 
-    /// Records that cluster time (the replicated clock for TTLs) is paused at `cluster_ms`.
-    pub(crate) fn observe_paused(&mut self, cluster_ms: u64, now: Millis) {
+    /// Records the exact cluster time, which only the leader knows.
+    pub(crate) fn observe_leader_time(&mut self, cluster_ms: u64, now: Millis) {
         let observed = to_i64_saturating(cluster_ms) - to_i64_saturating(now);
         if (observed - self.cluster).abs() > WALL_CLOCK_JUMP_THRESHOLD_MS {
             self.cluster = observed;
@@ -192,7 +192,7 @@ mod tests {
         assert_eq!(times.offsets.to_wall_ms(200_000), shown + 3_600_000);
         // The leader knows at once when the replicated TTL clock is paused, so the expiration time it shows
         // shifts without delay.
-        times.offsets.observe_paused(168_000, 4_668_000);
+        times.offsets.observe_leader_time(168_000, 4_668_000);
         assert_eq!(times.offsets.to_wall_ms(200_000), shown + 4_600_000);
     }
 }

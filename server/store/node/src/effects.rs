@@ -211,14 +211,14 @@ impl Effects {
         self.watched_keyspace = Arc::clone(keyspace);
     }
 
-    /// Updates the clock offsets used to show key expiration times, after a wall clock jump or while the
-    /// replicated TTL clock is paused.
-    pub(crate) fn tick(&mut self, paused_time: Option<u64>, now: Millis) {
+    /// Updates the clock offsets used to show key expiration times, after a wall clock jump or if the leader's
+    /// cluster time has stood still.
+    pub(crate) fn tick(&mut self, leader_time: Option<u64>, now: Millis) {
         let times = &mut self.times.offsets;
         let before = *times;
         times.sync_wall_clock(now);
-        if let Some(cluster_ms) = paused_time {
-            times.observe_paused(cluster_ms, now);
+        if let Some(cluster_ms) = leader_time {
+            times.observe_leader_time(cluster_ms, now);
         }
         if *times != before {
             let published = self.shared.published.load_full();

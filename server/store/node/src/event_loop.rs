@@ -569,7 +569,7 @@ impl EventLoop {
 
         self.check_disk_space(now);
         self.effects.shared.enforce_memory_budget(self.replica.applied_bytes());
-        self.effects.tick(self.replica.paused_cluster_time(), now);
+        self.effects.tick(self.replica.leader_cluster_time(), now);
 
         if !self.effects.peers.cluster().serves_clients() {
             self.effects.hub.close_all();

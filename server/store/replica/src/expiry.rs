@@ -3,7 +3,8 @@
 //! The leader extrapolates the replicated value with its monotonic clock. A new leader starts from the last
 //! applied value and adds the time for which it kept hearing from the previous leader. So an election extends
 //! a lease by the election's duration, and nothing can shorten a lease. The clock is paused while renewals
-//! are impossible. A stall of the leader does not pause it, but the renewals that have queued up go first.
+//! are impossible, and skips a stall of the leader that is as long as an election timeout. After any stall, the
+//! renewals that have queued up go first.
 
 use crate::input::Millis;
 
@@ -48,6 +49,8 @@ pub(crate) struct ClusterClock {
     proposed: bool,
     /// After a stall, the local time until which no key expires.
     grace_until: Option<Millis>,
+    /// Whether that grace is holding back an expiry that is due.
+    is_expiry_deferred: bool,
 }
 
 impl ClusterClock {
@@ -71,10 +74,17 @@ impl ClusterClock {
     pub(crate) fn set_paused(&mut self, paused: bool, now: Millis) {
         if paused {
             self.paused_at.get_or_insert(now);
-        } else if let Some(since) = self.paused_at.take()
+        } else if let Some(since) = self.paused_at.take() {
+            self.skip(now.saturating_sub(since));
+        }
+    }
+
+    /// Leaves the last `duration` of local time out of cluster time. A pause leaves it out anyway.
+    pub(crate) fn skip(&mut self, duration: Millis) {
+        if self.paused_at.is_none()
             && let Some((_, anchored)) = &mut self.anchor
         {
-            *anchored += now.saturating_sub(since);
+            *anchored += duration;
         }
     }
 
@@ -99,9 +109,12 @@ impl ClusterClock {
         elapsed
     }
 
-    /// Puts off the next expiry, but only once: keys must also expire on a disk whose every sync stalls.
+    /// Puts off the next expiry, unless that is put off already: keys must also expire on a disk whose every sync
+    /// stalls.
     pub(crate) fn grant_grace(&mut self, until: Millis) {
-        self.grace_until.get_or_insert(until);
+        if !self.is_expiry_deferred {
+            self.grace_until = Some(until);
+        }
     }
 
     /// Whether a key with this deadline is due to expire.
@@ -112,10 +125,12 @@ impl ClusterClock {
     /// Returns the cluster time to propose for expiring keys, and records that this proposal is in flight.
     /// `None` if no key is past its deadline, such a proposal is already in flight, or a grace lasts.
     pub(crate) fn start_expiry(&mut self, deadline: Option<u64>, replicated: u64, now: Millis) -> Option<u64> {
-        self.grace_until = self.grace_until.filter(|until| now < *until);
-        if !self.is_past(deadline, replicated, now) || self.proposed || self.grace_until.is_some() {
+        let is_due = self.is_past(deadline, replicated, now) && !self.proposed;
+        self.is_expiry_deferred = is_due && self.grace_until.is_some_and(|until| now < until);
+        if !is_due || self.is_expiry_deferred {
             return None;
         }
+
         self.proposed = true;
         Some(self.now(replicated, now))
     }

@@ -232,6 +232,12 @@ impl Replica {
         self.level
     }
 
+    /// Cluster time in milliseconds, if this member is the leader.
+    pub fn leader_cluster_time(&mut self) -> Option<u64> {
+        self.leader_term?;
+        Some(self.clock.now(self.store.cluster_ms(), self.now))
+    }
+
     /// Cluster time in milliseconds, if this member is the leader and the clock is paused.
     pub fn paused_cluster_time(&self) -> Option<u64> {
         self.leader_term?;
@@ -249,14 +255,21 @@ impl Replica {
     }
 
     /// Advances the local time. A disk or process stall must not expire what clients have tried to renew. So the
-    /// lease clock's step is capped, and v2's keys get a grace.
+    /// lease clock's step is capped, and v2's keys get a grace. Cluster time counts a short stall, so that TTLs stay
+    /// exact on a slow disk. A leader that was silent for an election timeout counts as absent, as for its followers.
     fn advance_time(&mut self, now: Millis) {
         let elapsed = now.saturating_sub(self.now);
         let max_step = 2 * self.config.limits.tick_ms;
         self.leases.advance_clock(elapsed.min(max_step));
         self.now += elapsed;
-        if elapsed > max_step {
-            self.clock.grant_grace(self.now + max_step);
+        if elapsed <= max_step {
+            return;
+        }
+
+        self.clock.grant_grace(self.now + max_step);
+        let election_timeout = self.config.limits.tick_ms * self.config.limits.election_ticks as u64;
+        if elapsed >= election_timeout {
+            self.clock.skip(elapsed - max_step);
         }
     }
 

@@ -287,6 +287,57 @@ fn nothing_expires_while_it_cannot_be_renewed() {
     assert_eq!(expired(&cluster), 3, "at each of the members");
 }
 
+impl Cluster {
+    /// Lets time pass in which no member runs, and then ticks.
+    fn stall(&mut self, duration_ms: u64) {
+        self.true_ms += duration_ms;
+        self.tick();
+    }
+
+    fn has_expired_a_key(&self) -> bool {
+        let mut events = self.machines.values().flat_map(|machine| &machine.events);
+        events.any(|event| event.1 == "expire")
+    }
+}
+
+#[test]
+fn renewal_that_waited_at_a_follower_outlasts_stalls() {
+    // The TTL is 2 s, and a stall of 0 is a plain tick.
+    for (case, ticks_before, stalls) in [
+        ("a short stall", 17, &[500][..]),
+        ("a short stall in the grace of another", 14, &[300, 500]),
+        ("a long stall in the grace of another", 1, &[2_700, 2_700]),
+        ("a follower that wakes after the leader", 1, &[2_700, 0, 0, 0, 0, 0]),
+    ] {
+        let mut cluster = Cluster::new(4, |id| id << 30);
+        let leader = cluster.await_leader();
+        cluster.put(leader, "/k", 2);
+        (0..ticks_before).for_each(|_| cluster.tick());
+        stalls.iter().for_each(|stall| cluster.stall(*stall));
+
+        cluster.put(leader % MEMBER_COUNT + 1, "/k", 2);
+        (0..20).for_each(|_| cluster.tick());
+        assert!(!cluster.has_expired_a_key(), "{case}");
+        cluster.tick();
+        assert!(cluster.has_expired_a_key(), "{case}: the new TTL is exact");
+    }
+}
+
+#[test]
+fn keys_expire_although_every_step_stalls() {
+    // A short stall counts in full, and a long one as two ticks. The grace adds one step.
+    for (stall_ms, expected_steps) in [(400, 6), (5_000, 12)] {
+        let mut cluster = Cluster::new(5, |id| id << 30);
+        let leader = cluster.await_leader();
+        cluster.put(leader, "/k", 2);
+        let steps = (1..100).find(|_| {
+            cluster.stall(stall_ms);
+            cluster.has_expired_a_key()
+        });
+        assert_eq!(steps, Some(expected_steps), "stalls of {stall_ms} ms");
+    }
+}
+
 /// Writes a key with a 5 s TTL and kills the leader 3 s later. Returns the time from the next election to the
 /// key's expiry.
 fn remaining_ttl_after_failover(seed: u64, prepare: impl Fn(&mut Cluster)) -> u64 {
