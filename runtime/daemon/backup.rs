@@ -280,8 +280,19 @@ fn next_step(options: &RestoreOptions, is_host_data_dir: bool) -> Message {
         message!("start berth as before, by its service or with: {}", serve)
     } else {
         let store = Remedy::new("berth store --data-dir").arg(data_dir.to_string_lossy());
-        store.arg("--name").arg(name).to_message()
+        let store = store.arg("--name").arg(name);
+        match own_peer_urls(options) {
+            Some(urls) => store.arg("--listen-peer").arg(urls).to_message(),
+            None => store.to_message(),
+        }
     }
+}
+
+/// Where the other members expect this one, comma-separated; `None` without `--initial-cluster`.
+fn own_peer_urls(options: &RestoreOptions) -> Option<String> {
+    let members = &options.initial_cluster.as_ref()?.members;
+    let own = members.iter().find(|member| member.name == options.name)?;
+    Some(own.peer_urls.join(","))
 }
 
 /// Warns about data that a restore omitted or could not verify.

@@ -4,7 +4,7 @@ use std::fs;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use berth_harness::{Cluster, CommandOutput, Process, Scratch, Store, free_port, request, until};
+use berth_harness::{Cluster, CommandOutput, Process, Scratch, Store, free_port, request, run, until};
 
 use crate::berth;
 
@@ -259,4 +259,35 @@ fn killed_backup_leaves_no_file() {
     backup.kill().unwrap();
     backup.wait().unwrap();
     assert_eq!(fs::read_dir(scratch.path()).unwrap().count(), 0);
+}
+
+#[test]
+fn restored_members_find_each_other_with_the_printed_commands() {
+    let scratch = Scratch::new();
+    let old = Store::start(&berth(), &scratch);
+    put(old.address(), "/k", "value=kept");
+    let file = scratch.join("backup");
+    let file = file.to_str().unwrap();
+    berth().run(&["--endpoint", &old.url(), "backup", file]).ok();
+
+    let list = ["a", "b"].map(|name| format!("{name}=http://127.0.0.2:{}", free_port()));
+    let list = list.join(",");
+    let members = ["a", "b"].map(|name| {
+        let mut restore = berth().command(&["restore", file, "--name", name, "--initial-cluster", &list]);
+        let restored = run(restore.arg("--data-dir").arg(scratch.join(name)), TIMEOUT);
+        let (_, printed) = restored.ok().rsplit_once("berth store").unwrap();
+
+        let client = SocketAddr::from(([127, 0, 0, 1], free_port()));
+        let mut start = berth().command(&["store", "--listen-client", &client.to_string()]);
+        start.args(printed.split_whitespace());
+        let log = scratch.join(name).with_extension("log");
+        (Process::start(&mut start, &log), client)
+    });
+
+    for (_, client) in &members {
+        until("a quorum read of the restored key", TIMEOUT, || {
+            let response = request(*client, "GET", "/v2/keys/k?quorum=true", &[], b"").ok()?;
+            response.text().contains("kept").then_some(())
+        });
+    }
 }
