@@ -5,7 +5,8 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use berth_harness::{Scratch, Store, is_full_run, need_root, request, run, until};
+use berth_harness::{Scratch, Store, V3JsonClient, is_full_run, need_root, request, run, until};
+use serde_json::{Value, json};
 
 use crate::berth;
 
@@ -88,6 +89,17 @@ fn assert_reports_full_disk(store: &Store) {
         metrics.contains("berth_health_failures_total{reason=\"disk_full\"} 1\n"),
         "{metrics}"
     );
+
+    let client = V3JsonClient::new(store.address());
+    let disarmed = client.ok("maintenance/alarm", &json!({"action": "DEACTIVATE"}));
+    assert_eq!(disarmed["alarms"], Value::Null, "only free space ends the alarm");
+    assert_eq!(alarms(store)[0]["alarm"], "NOSPACE");
+    let status = client.ok("maintenance/status", &json!({}));
+    assert!(status["errors"].to_string().contains("alarm:NOSPACE"), "{status}");
+}
+
+fn alarms(store: &Store) -> Value {
+    V3JsonClient::new(store.address()).ok("maintenance/alarm", &json!({}))["alarms"].clone()
 }
 
 #[test]
@@ -135,6 +147,9 @@ fn check_full_disk_and_recovery(disk: &SmallDisk) {
     });
     until("a healthy member", Duration::from_secs(20), || {
         (health_status_code(&store) == 200).then_some(())
+    });
+    until("the end of the alarm", Duration::from_secs(20), || {
+        alarms(&store).is_null().then_some(())
     });
     store.kill();
     store.restart();

@@ -4,7 +4,7 @@ mod changes;
 mod container_share;
 mod writes;
 
-use crate::budget::MEMORY_WAIT_TIMEOUT;
+use crate::budget::{MEMORY_WAIT_TIMEOUT, SMALL_REQUEST_BYTES};
 use crate::clock::Clock;
 use crate::disk::{DiskMetrics, FreeSpace, Identity};
 use crate::peers::{Cluster, LogSpace};
@@ -85,6 +85,12 @@ impl Handle {
     /// Whether the WAL has disk space to grow.
     pub(crate) fn has_disk_space(&self) -> bool {
         self.free_space.is_available()
+    }
+
+    /// Whether the keys' share of the memory budget has space for a small write.
+    pub(crate) fn has_memory_for_keys(&self) -> bool {
+        let used = self.shared.published.load().view.memory_bytes();
+        used + SMALL_REQUEST_BYTES as u64 <= self.shared.budget.shares.keys
     }
 
     /// Fails if this member's data is known to be stale, as after a restore while its old cluster kept running.

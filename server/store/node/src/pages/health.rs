@@ -5,7 +5,6 @@
 use super::probes::{Check, query_values};
 use crate::api::AppState;
 use crate::api::error::{RouteError, require_method};
-use crate::budget::SMALL_REQUEST_BYTES;
 use crate::member_health::{self, Fault};
 use crate::metrics::{Metrics, UNHEALTHY_REASONS};
 use axum::extract::State;
@@ -150,6 +149,6 @@ pub(crate) fn observe(app: &AppState, min_silence: Duration) -> member_health::H
 
 /// Whether the store is so full that even small writes may be rejected.
 fn is_store_full(app: &AppState) -> bool {
-    let (shared, view) = (&app.handle.shared, &app.handle.latest_state().view);
-    shared.v3.is_out_of_space(view.v3()) || view.memory_bytes() + SMALL_REQUEST_BYTES as u64 > shared.budget.shares.keys
+    let view = &app.handle.latest_state().view;
+    app.handle.shared.v3.is_out_of_space(view.v3()) || !app.handle.has_memory_for_keys()
 }

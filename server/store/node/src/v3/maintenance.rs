@@ -27,7 +27,7 @@ pub(super) async fn status(call: Call, _: Empty) -> Result<StatusResponse, RpcFa
     if status.leader == 0 {
         errors.push(Error::NoLeader.to_string());
     }
-    if call.shared().v3.is_out_of_space(keyspace) {
+    if call.shared().v3.is_out_of_space(keyspace) || lacks_disk_or_memory(&call) {
         errors.push(format!("memberID:{} alarm:NOSPACE ", status.id));
     }
     let bytes = keyspace.bytes().max(MIN_DB_SIZE_BYTES).cast_signed();
@@ -58,10 +58,10 @@ pub(super) async fn alarm(call: Call, request: AlarmRequest) -> Result<AlarmResp
     let (published, shared) = (call.app.handle.latest_state(), &call.shared().v3);
     let keyspace = published.view.v3();
     let matches_type = [AlarmType::None as i32, AlarmType::NoSpace as i32].contains(&request.alarm);
-    let mut is_reported = matches_type && shared.has_alarm(keyspace);
+    let mut is_reported = matches_type && (shared.has_alarm(keyspace) || lacks_disk_or_memory(&call));
     if disarms && is_reported {
         shared.disarm_nospace_alarm(keyspace);
-        is_reported = !shared.is_out_of_space(keyspace);
+        is_reported = !shared.is_out_of_space(keyspace) && !lacks_disk_or_memory(&call);
     }
     let own = AlarmMember {
         member_id: published.status.id,
@@ -71,6 +71,12 @@ pub(super) async fn alarm(call: Call, request: AlarmRequest) -> Result<AlarmResp
         header: call.header(),
         alarms: is_reported.then_some(own).into_iter().collect(),
     })
+}
+
+/// The causes of `database space exceeded` other than the quota. They raise the same alarm, which is all that
+/// `etcdctl endpoint health` checks beyond a read.
+fn lacks_disk_or_memory(call: &Call) -> bool {
+    !call.app.handle.has_disk_space() || !call.app.handle.has_memory_for_keys()
 }
 
 /// `Defragment` is a no-op: compaction already frees all reclaimable space.
