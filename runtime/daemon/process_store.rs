@@ -463,6 +463,13 @@ impl LocalMember for InProcessStore {
         })
     }
 
+    fn registered_keys(&self) -> ClusterFuture<'_, Vec<String>> {
+        Box::pin(async {
+            let node = self.node.read().await;
+            Ok(node.as_ref().map(Node::registered_keys).unwrap_or_default())
+        })
+    }
+
     fn member_state(&self) -> Option<MemberState> {
         let guard = self.node.try_read().ok()?;
         let node = guard.as_ref()?;

@@ -203,6 +203,7 @@ fn join_reports_key_count_and_keeps_v3_keys_and_static_services() {
         etcdctl(1, &["put", &key, "second"]);
     }
     put_key(&hosts, 1, "services/printer/631-tcp", "192.0.2.9:631");
+    put_key(&hosts, 1, "services/app/state", "mine&ttl=3600");
     crate::store_request(&hosts, 1, "POST", "/v2/keys/queue", "value=%FF").unwrap();
     hosts.run_berth(1, &["lock", "job", "--", "true"]).ok();
     let hidden = ["_top", "services/_config/a", "app/_state/_b"];
@@ -221,6 +222,7 @@ fn join_reports_key_count_and_keeps_v3_keys_and_static_services() {
     let values = etcdctl(0, &["get", "--prefix", "", "--print-value-only"]);
     assert_eq!(values, "second\n".repeat(33) + "first");
     expect_key(&hosts, 0, "services/printer/631-tcp", "192.0.2.9:631");
+    expect_key(&hosts, 0, "services/app/state", "mine");
 }
 
 #[test]

@@ -55,6 +55,17 @@ impl Leases {
         }
     }
 
+    /// The key that represents a node's lease; `None` if it has no lease, or a revoked one.
+    pub(crate) fn key_of(&self, node: &Node) -> Option<&Key> {
+        self.by_number.get(&node.lease?)?.key.as_ref()
+    }
+
+    /// Each key on an unrevoked lease, followed by the key that represents that lease.
+    pub(crate) fn attachments(&self) -> impl Iterator<Item = (&Key, &Key)> {
+        let attached = self.attached.iter();
+        attached.filter_map(|(number, key)| Some((key, self.by_number.get(number)?.key.as_ref()?)))
+    }
+
     /// The next key to delete because the lease it is attached to has expired or been revoked.
     pub(crate) fn next_key_to_expire(&self) -> Option<&Key> {
         self.first_attached_key(*self.revoked.get_min()?)

@@ -180,6 +180,17 @@ impl View {
         keys.filter(|key| matches!(key.as_bytes().rsplit(|byte| *byte == b'/').next(), Some([b'_', ..])))
     }
 
+    /// The key that represents the v2 lease to which `key` is attached.
+    pub fn lease_of(&self, key: &Key) -> Option<&Key> {
+        self.leases.key_of(self.tree.get(key)?)
+    }
+
+    /// The keys that are attached to a v2 lease below `directory`.
+    pub fn keys_leased_below<'a>(&'a self, directory: &'a Key) -> impl Iterator<Item = &'a Key> {
+        let attachments = self.leases.attachments();
+        attachments.filter_map(move |(key, lease)| directory.is_ancestor_of(lease).then_some(key))
+    }
+
     /// Whether there is no node but the root.
     pub fn is_empty(&self) -> bool {
         self.len() == 0

@@ -16,6 +16,7 @@ pub(crate) mod secrets;
 #[cfg(test)]
 mod tests;
 
+pub(crate) use outdated::SERVICE_LEASES_DIR;
 pub use recovery::OpenedBackup;
 pub use restore::{RestoreError, RestoreOptions, RestoredMember, restore};
 

@@ -247,6 +247,18 @@ impl Node {
             .collect()
     }
 
+    /// The v2 keys that an engine or `berth register` keeps alive with its lease. No response shows a key's lease.
+    #[must_use]
+    pub fn registered_keys(&self) -> Vec<String> {
+        let Ok(leases) = berth_store::Key::parse(crate::backup::SERVICE_LEASES_DIR) else {
+            return Vec::new();
+        };
+        let state = self.handle.latest_state();
+        let keys = state.view.keys_leased_below(&leases);
+        keys.map(|key| String::from_utf8_lossy(key.as_bytes()).into_owned())
+            .collect()
+    }
+
     /// The first bound peer address.
     #[must_use]
     pub fn peer_addr(&self) -> Option<SocketAddr> {

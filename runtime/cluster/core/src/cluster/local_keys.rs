@@ -1,6 +1,6 @@
 //! Copies the keys of a host's standalone store into the cluster's store when the host joins.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
@@ -42,6 +42,33 @@ struct V2Entry {
     deadline: Option<Instant>,
 }
 
+/// What a read does with the keys that an app has written with a TTL below the services' directory.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum ExpiringServiceKeys {
+    Include,
+    /// Most are registrations that their app writes again, so they are no reason to stop a command.
+    Skip,
+}
+
+/// Decides which v2 keys are left behind.
+#[derive(Debug)]
+struct V2Filter<'a> {
+    /// The keys that Berth has registered.
+    registered: BTreeSet<String>,
+    services: &'a str,
+    expiring: ExpiringServiceKeys,
+}
+
+impl V2Filter<'_> {
+    fn skips(&self, node: &Node) -> bool {
+        if self.registered.contains(&node.key) {
+            return true;
+        }
+        let is_service = self.services.len() > 1 && Path::new(&node.key).starts_with(self.services);
+        self.expiring == ExpiringServiceKeys::Skip && is_service && node.expiration.is_some()
+    }
+}
+
 /// User keys in the standalone store. Container registrations and leased v3 keys are excluded, because their
 /// owners rewrite them.
 #[derive(Debug, Default)]
@@ -63,35 +90,16 @@ impl LocalKeys {
     /// Reads the keys that a join copies to the cluster, which are none with `--drop-keys`. Fails if there are any and
     /// neither that nor `--keep-keys` was given.
     pub(super) async fn read_for_join(cluster: &Cluster, request: &JoinRequest) -> Result<Self, ClusterError> {
-        let mut keys = Self::default();
         if !Self::must_read(request) {
-            return Ok(keys);
+            return Ok(Self::default());
+        }
+        if request.keep_keys {
+            return Self::read(cluster, ExpiringServiceKeys::Include).await;
         }
 
-        let store = &cluster.store;
-        let services = &cluster.settings.services;
-        let failed = |error: SdkError| ClusterError::internal("reading the keys of this host's own store", &error);
-
-        // This quorum read comes first, because only after one has a restarted member applied its whole log.
-        let mut root = store.get("/", WHOLE_TREE).await.map_err(failed)?.event.node;
-        // A listing omits hidden v2 keys, whose names begin with an underscore, so they are read separately.
-        let hidden = cluster.store_control.hidden_keys().await?;
-        keys.has_used_locks = hidden.iter().any(|key| key == LOCKS_DIRECTORY);
-        add_hidden(store, services, hidden, &mut root).await.map_err(failed)?;
-        collect_v2_entries(root, services, None, &mut keys);
-        // Parents must be copied before their children.
-        keys.directories.reverse();
-
-        (keys.v3, keys.has_used_v3) = read_unleased_keys(store).await.map_err(|error| {
-            ClusterError::bad_request(format!(
-                "the v3 keys of this host's own store cannot be read ({}). Join with --drop-keys to leave all its \
-                 keys behind. They return when it leaves the cluster",
-                error.chain()
-            ))
-        })?;
-
+        let keys = Self::read(cluster, ExpiringServiceKeys::Skip).await?;
         let count = keys.v2.len() + keys.v3.len();
-        if request.keep_keys || count == 0 {
+        if count == 0 {
             return Ok(keys);
         }
 
@@ -109,6 +117,39 @@ impl LocalKeys {
             named.join(", "),
             if count > MAX_KEYS_IN_ERROR { ", …" } else { "" }
         )))
+    }
+
+    /// Reads the keys of the standalone store.
+    pub(super) async fn read(cluster: &Cluster, expiring: ExpiringServiceKeys) -> Result<Self, ClusterError> {
+        let mut keys = Self::default();
+        let store = &cluster.store;
+        let services = &cluster.settings.services;
+        let failed = |error: SdkError| ClusterError::internal("reading the keys of this host's own store", &error);
+
+        // This quorum read comes first, because only after one has a restarted member applied its whole log.
+        let mut root = store.get("/", WHOLE_TREE).await.map_err(failed)?.event.node;
+        // A listing omits hidden v2 keys, whose names begin with an underscore, so they are read separately.
+        let hidden = cluster.store_control.hidden_keys().await?;
+        keys.has_used_locks = hidden.iter().any(|key| key == LOCKS_DIRECTORY);
+        add_hidden(store, services, hidden, &mut root).await.map_err(failed)?;
+
+        let filter = V2Filter {
+            registered: cluster.store_control.registered_keys().await?.into_iter().collect(),
+            services,
+            expiring,
+        };
+        collect_v2_entries(root, &filter, None, &mut keys);
+        // Parents must be copied before their children.
+        keys.directories.reverse();
+
+        (keys.v3, keys.has_used_v3) = read_unleased_keys(store).await.map_err(|error| {
+            ClusterError::bad_request(format!(
+                "the v3 keys of this host's own store cannot be read ({}). Join with --drop-keys to leave all its \
+                 keys behind. They return when it leaves the cluster",
+                error.chain()
+            ))
+        })?;
+        Ok(keys)
     }
 
     /// The names of the v2 and v3 keys.
@@ -335,9 +376,8 @@ async fn read_unleased_keys(store: &EtcdClient) -> Result<(Vec<KeyValue>, bool),
     }
 }
 
-/// Collects all values under a node except registrations (service keys with a TTL). Directories follow their children.
-fn collect_v2_entries(mut node: Node, services: &str, inherited: Option<Instant>, found: &mut LocalKeys) {
-    let is_service = services.len() > 1 && Path::new(&node.key).starts_with(services);
+/// Collects all values under a node that `filter` does not skip. Directories follow their children.
+fn collect_v2_entries(mut node: Node, filter: &V2Filter<'_>, inherited: Option<Instant>, found: &mut LocalKeys) {
     let expires = node.expiration.is_some();
     let ttl = Duration::from_secs(node.ttl.unwrap_or(0).max(0).cast_unsigned());
     let own_deadline = Instant::now().checked_add(ttl).filter(|_| expires);
@@ -345,7 +385,7 @@ fn collect_v2_entries(mut node: Node, services: &str, inherited: Option<Instant>
 
     let count_before = found.v2.len();
     for child in std::mem::take(&mut node.nodes) {
-        collect_v2_entries(child, services, deadline, found);
+        collect_v2_entries(child, filter, deadline, found);
     }
 
     if node.dir {
@@ -356,8 +396,7 @@ fn collect_v2_entries(mut node: Node, services: &str, inherited: Option<Instant>
         return;
     }
 
-    let is_registration = is_service && expires;
-    if node.value.is_some() && !is_registration {
+    if node.value.is_some() && !filter.skips(&node) {
         found.v2.insert(node.key.clone(), V2Entry { node, deadline });
     }
 }
@@ -374,21 +413,33 @@ mod tests {
             expiration: expires.then(|| "2030-01-01T00:00:00Z".to_owned()),
             ..Node::default()
         };
-        let root = Node {
+        let root = || Node {
             dir: true,
             nodes: vec![
-                value("/a", false),
-                value("/services/web/80-tcp", true),
+                value("/services/app/lock", true),
                 value("/services/static/80-tcp", false),
+                value("/services/web/80-tcp", true),
                 value("/services2/b", true),
+                value("/skydns/web", true),
             ],
             ..Node::default()
         };
-        let mut found = LocalKeys::default();
-        collect_v2_entries(root, "/services", None, &mut found);
-        assert_eq!(
-            found.v2.into_keys().collect::<Vec<_>>(),
-            ["/a", "/services/static/80-tcp", "/services2/b"]
-        );
+
+        for (expiring, expected) in [
+            (
+                ExpiringServiceKeys::Include,
+                "/services/app/lock /services/static/80-tcp /services2/b",
+            ),
+            (ExpiringServiceKeys::Skip, "/services/static/80-tcp /services2/b"),
+        ] {
+            let filter = V2Filter {
+                registered: ["/services/web/80-tcp", "/skydns/web"].map(str::to_owned).into(),
+                services: "/services",
+                expiring,
+            };
+            let mut found = LocalKeys::default();
+            collect_v2_entries(root(), &filter, None, &mut found);
+            assert_eq!(found.v2.into_keys().collect::<Vec<_>>().join(" "), expected);
+        }
     }
 }

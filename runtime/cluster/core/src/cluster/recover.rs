@@ -14,7 +14,7 @@ use berth_scheduler::recovery::{Recovery, choose_snapshot, read_state};
 use berth_scheduler::volumes::backups::{Setting, Snapshot};
 use berth_volumes::pause::wait_at;
 use berth_volumes::restic::{Progress, Restic};
-use berth_wire::cluster::{HostDocument, JoinRequest};
+use berth_wire::cluster::HostDocument;
 use berth_wire::message;
 use berth_wire::message::{Advised, Message, Remedy};
 use berth_wire::recovery::{RecoveryReport, RecoveryRequest};
@@ -22,7 +22,7 @@ use serde_json::json;
 use tokio::net::TcpListener;
 
 use super::init_join::write_credentials;
-use super::local_keys::LocalKeys;
+use super::local_keys::{ExpiringServiceKeys, LocalKeys};
 use super::{Cluster, bind_cluster_port};
 use crate::agent::backups::cluster::STORE_FILE;
 use crate::error::ClusterError;
@@ -185,13 +185,10 @@ impl Cluster {
             )));
         }
 
-        // With `keep_keys`, the read returns the keys instead of failing with advice for a join.
-        let join = JoinRequest {
-            keep_keys: !request.drop_keys,
-            drop_keys: request.drop_keys,
-            ..JoinRequest::default()
-        };
-        let keys = LocalKeys::read_for_join(self, &join).await?;
+        if request.drop_keys {
+            return Ok(());
+        }
+        let keys = LocalKeys::read(self, ExpiringServiceKeys::Skip).await?;
         let Some(key) = keys.names().next() else { return Ok(()) };
         let key = key.escape_ascii();
         Err(ClusterError::conflict(format!(

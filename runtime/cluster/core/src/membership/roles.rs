@@ -112,6 +112,9 @@ pub trait LocalMember {
     /// The v2 nodes of this host's member whose name starts with `_`, parents first.
     fn hidden_keys(&self) -> ClusterFuture<'_, Vec<String>>;
 
+    /// The v2 keys of this host's member that an engine or `berth register` keeps alive with its lease.
+    fn registered_keys(&self) -> ClusterFuture<'_, Vec<String>>;
+
     /// `None` if this host runs no member, and while that starts or stops.
     fn member_state(&self) -> Option<MemberState>;
 

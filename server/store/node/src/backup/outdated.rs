@@ -9,7 +9,7 @@ use berth_wire::transaction::Write;
 use super::restore::RestoreOptions;
 
 /// The v2 directory of the leases that keep containers' service discovery registrations alive.
-const SERVICE_LEASES_DIR: &str = "/_berth/leases";
+pub(crate) const SERVICE_LEASES_DIR: &str = "/_berth/leases";
 
 /// Deletes the container engines' service discovery leases from the restored store, and applies
 /// [`RestoreOptions::cluster_writes`].
