@@ -50,7 +50,8 @@ paths:
         write permission on each written key, and read permission on the keys of conditions and leases.
         The fields work as in the keys API, and watchers see one event per write. A condition needs at least one of
         prevExist, prevValue and prevIndex. Any write that renews a lease renews all its keys, and they expire when
-        it is deleted or runs out. A write without `lease` detaches a key from its lease.
+        it is deleted or runs out. A write without `lease` detaches a key from its lease, except a PUT to
+        /v2/keys with prevIndex and keepLease=true.
       security: [{}, {user: []}, {grant: []}]
       requestBody: {required: true, content: {application/json: {schema: {$ref: '#/components/schemas/Transaction'}}}}
       responses:

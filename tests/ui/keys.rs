@@ -36,6 +36,34 @@ pub(crate) fn key_is_created_edited_and_deleted(fixture: &UiFixture) {
     assert_eq!(fixture.get_key_value("/notes/a%20b/50%25%3F%23"), "");
 }
 
+pub(crate) fn saved_key_keeps_its_lease_unless_its_ttl_is_edited(fixture: &UiFixture) {
+    let transaction = br#"{"writes": [{"action": "set", "key": "/held/lease", "ttl": 600},
+        {"action": "set", "key": "/held/key", "value": "old", "lease": "/held/lease"}]}"#;
+    let (address, json) = (fixture.store.address(), [("Content-Type", "application/json")]);
+    let response = berth_harness::request(address, "POST", "/berth/transaction", &json, transaction).unwrap();
+    assert_eq!(response.status, 200, "{}", response.text());
+    let ttl = || {
+        let response = fixture.request("GET", "/v2/keys/held/key", "").json();
+        response["node"]["ttl"].as_u64().unwrap()
+    };
+
+    let browser = &fixture.browser;
+    browser.navigate_to("keys/held/key");
+    browser.wait_text(".panel h2", "key");
+    browser.fill(VALUE_FIELD, "new");
+    browser.click(SAVE_BUTTON);
+    browser.wait_text(".panel [role=status]", "saved");
+    fixture.put("/held/lease", "refresh=true&ttl=9000");
+    assert_eq!(fixture.get_key_value("/held/key"), "new");
+    assert!(ttl() > 600);
+
+    browser.fill(".panel .lifetime input", "500");
+    browser.click(SAVE_BUTTON);
+    browser.wait_text(".panel [role=status]", "saved");
+    assert!(ttl() <= 500);
+    fixture.request("DELETE", "/v2/keys/held?recursive=true", "");
+}
+
 /// A directory with only hidden (`_`-prefixed) keys looks empty in the UI, so deleting it needs a second
 /// confirmation once the store reports that it is not empty.
 pub(crate) fn deleting_directory_with_hidden_keys_needs_second_confirmation(fixture: &UiFixture) {

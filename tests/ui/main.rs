@@ -88,6 +88,7 @@ fn the_page_shows_and_changes_what_is_in_the_store() {
         rendering::all_views_fit_on_every_screen(&fixture);
         rendering::changes_appear_without_a_reload(&fixture);
         keys::key_is_created_edited_and_deleted(&fixture);
+        keys::saved_key_keeps_its_lease_unless_its_ttl_is_edited(&fixture);
         keys::deleting_directory_with_hidden_keys_needs_second_confirmation(&fixture);
         keys::concurrent_changes_are_not_overwritten(&fixture);
         keys::malicious_names_and_values_are_rendered_as_text(&fixture);

@@ -87,9 +87,12 @@ export class Editor {
       const ttl = this.ttlField.get();
       // Editing only the value must not undo another client's TTL refresh.
       const ttlFor = (current) => (this.ttlField.isChanged || current === this.node ? ttl : current.ttl);
-      const node = await ifUnchanged(this.node, (current) =>
-        write(current.key, { value, ttl: ttlFor(current), ...condition(current) }),
-      );
+      const node = await ifUnchanged(this.node, (current) => {
+        const precondition = condition(current);
+        // No response shows whether the TTL is that of a lease, so the store decides.
+        const keepLease = precondition.prevIndex && !this.ttlField.isChanged ? true : undefined;
+        return write(current.key, { value, ttl: ttlFor(current), keepLease, ...precondition });
+      });
       this.setNode(node, 'saved');
     } catch (error) {
       this.status.textContent = '';

@@ -29,6 +29,7 @@ pub(crate) struct Form<'a> {
     pub(crate) stream: Option<Cow<'a, [u8]>>,
     pub(crate) progress: Option<Cow<'a, [u8]>>,
     pub(crate) refresh: Option<Cow<'a, [u8]>>,
+    pub(crate) keep_lease: Option<Cow<'a, [u8]>>,
     pub(crate) no_value_on_success: Option<Cow<'a, [u8]>>,
 }
 
@@ -93,6 +94,7 @@ impl<'a> Form<'a> {
             b"stream" => &mut self.stream,
             b"progress" => &mut self.progress,
             b"refresh" => &mut self.refresh,
+            b"keepLease" => &mut self.keep_lease,
             b"noValueOnSuccess" => &mut self.no_value_on_success,
             _ => return,
         };

@@ -18,7 +18,7 @@ use crate::v2::keys_parse::{self, KeysRequest};
 use crate::v2::watch;
 use berth_futures::spawn_blocking;
 use berth_replica::{Reply, ReplyError};
-use berth_store::{Key, Kind, NodeView, StoreError, code};
+use berth_store::{Condition, Key, Kind, NodeView, StoreError, code};
 use berth_wire::access::{Identity, KEYS_HOST};
 use bytes::Bytes;
 use http::request::Parts;
@@ -156,7 +156,16 @@ pub(crate) async fn execute(
             execute_get(app, &state.account, &key, recursive).await
         }
 
-        KeysRequest::Write { kind, brief } => write(app, state, kind, brief).await,
+        KeysRequest::Write {
+            mut kind,
+            brief,
+            keeps_lease,
+        } => {
+            if keeps_lease {
+                Box::pin(keep_lease(app, &mut kind)).await?;
+            }
+            write(app, state, kind, brief).await
+        }
 
         KeysRequest::Watch {
             key,
@@ -313,6 +322,21 @@ pub(crate) fn finish_audit(audited: AuditedChange<'_>, reply: &Reply) {
         Err(ReplyError::Store(_)) => audited.finish(false, None),
         Err(_) => {}
     }
+}
+
+/// Names the key's current lease in the write, which would otherwise detach it. `prevIndex` makes the write fail if the
+/// key changes after this read.
+async fn keep_lease(app: &AppState, kind: &mut Kind) -> Result<(), KeysError> {
+    let Kind::CompareAndSwap(put, Condition { prev_index: 1.., .. }) = kind else {
+        return Err(request_error(code::INVALID_FIELD, "keepLease needs a PUT with prevIndex").into());
+    };
+
+    app.handle.quorum_read().await??;
+    if let Some(lease) = app.handle.latest_state().view.lease_of(&put.key) {
+        put.lease = Some(lease.clone());
+        put.ttl = None;
+    }
+    Ok(())
 }
 
 /// Proposes a write and renders its event. With `brief`, the response contains only the action.

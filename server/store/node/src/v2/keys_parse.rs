@@ -23,8 +23,9 @@ pub(crate) enum KeysRequest {
         since: Option<u64>,
         progress: Option<NonZeroU64>,
     },
-    /// A write. With `brief` (`noValueOnSuccess`), the response contains only the action.
-    Write { kind: Kind, brief: bool },
+    /// A write. With `brief` (`noValueOnSuccess`), the response contains only the action. With `keeps_lease`, a key
+    /// that has a lease stays on it, whatever the TTL.
+    Write { kind: Kind, brief: bool, keeps_lease: bool },
 }
 
 impl KeysRequest {
@@ -76,6 +77,7 @@ struct Parameters<'a> {
     progress: Option<NonZeroU64>,
     refresh: bool,
     brief: bool,
+    keeps_lease: bool,
 }
 
 impl<'a> Parameters<'a> {
@@ -152,6 +154,7 @@ impl<'a> Parameters<'a> {
             progress,
             refresh,
             brief,
+            keeps_lease: parse_bool_parameter(form.keep_lease.as_deref(), "keepLease")?,
         })
     }
 
@@ -160,21 +163,28 @@ impl<'a> Parameters<'a> {
     fn into_request(self, method: &Method, key: Key) -> KeysRequest {
         let Parameters { recursive, stream, .. } = self;
         let brief = self.brief && (*method == Method::PUT || *method == Method::POST);
+        let keeps_lease = self.keeps_lease;
 
         match *method {
             Method::PUT => {
                 let prev_exist = self.prev_exist;
                 let condition = self.condition.clone();
                 let kind = put_operation(self.into_put(key), prev_exist, condition);
-                KeysRequest::Write { kind, brief }
+                KeysRequest::Write {
+                    kind,
+                    brief,
+                    keeps_lease,
+                }
             }
             Method::POST => KeysRequest::Write {
                 kind: Kind::CreateInOrder(self.into_put(key)),
                 brief,
+                keeps_lease,
             },
             Method::DELETE => KeysRequest::Write {
                 kind: delete_operation(key, self.dir, recursive, self.condition),
                 brief,
+                keeps_lease,
             },
             _ if self.wait && !self.quorum => KeysRequest::Watch {
                 key,

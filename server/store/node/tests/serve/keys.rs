@@ -209,3 +209,33 @@ fn group_commit_acknowledges_all_writes_as_writers_finish() {
     indexes.sort_unstable();
     assert_eq!(indexes, Vec::from_iter(indexes[0]..indexes[0] + 40 * 41));
 }
+
+#[test]
+fn leases_are_kept_on_request_and_tell_registrations_from_other_keys() {
+    let server = Server::start();
+    let body = r#"{"writes": [
+        {"action": "set", "key": "/_berth/leases/a", "ttl": 600},
+        {"action": "set", "key": "/services/lease", "ttl": 600},
+        {"action": "set", "key": "/services/web", "lease": "/_berth/leases/a"},
+        {"action": "set", "key": "/services/app", "lease": "/services/lease"}]}"#;
+    let head = "POST /berth/transaction HTTP/1.1\r\nHost: test\r\nContent-Type: application/json";
+    let mut client = server.client();
+    client.send(format!("{head}\r\nContent-Length: {}\r\n\r\n{body}", body.len()).as_bytes());
+    assert_eq!(client.read_response(false).status, 200);
+    assert_eq!(server.node().registered_keys(), ["/services/web"]);
+
+    let save = |key: &str, fields: &str| {
+        let target = format!("/v2/keys/services/{key}");
+        let index = server.request("GET", &target, "").json()["node"]["modifiedIndex"].clone();
+        let response = server.request("PUT", &target, &format!("value=1&ttl=9000&prevIndex={index}{fields}"));
+        response.json()["node"]["ttl"].as_u64().unwrap()
+    };
+    assert!(save("web", "&keepLease=true") <= 600);
+    assert_eq!(server.node().registered_keys(), ["/services/web"]);
+    assert_eq!(save("lease", "&keepLease=true"), 9_000, "it is on no lease itself");
+
+    let unconditional = server.request("PUT", "/v2/keys/services/web", "value=2&keepLease=true");
+    assert_eq!(unconditional.status, 400);
+    assert_eq!(save("web", ""), 9_000);
+    assert!(server.node().registered_keys().is_empty());
+}
