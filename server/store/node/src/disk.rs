@@ -271,6 +271,11 @@ impl Disk {
         self.stop_on_error(|disk| disk.log.compact(through, disk.snapshots.first_log_index_to_keep()))
     }
 
+    /// Lets the next start tell damage in the last write from an unfinished write. For a clean stop.
+    pub(crate) fn confirm_last_write(&mut self) -> Result<(), DiskError> {
+        self.stop_on_error(|disk| disk.log.confirm_last_batch())
+    }
+
     pub(crate) fn data_dir(&self) -> &Path {
         &self.data_dir
     }

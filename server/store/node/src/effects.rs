@@ -311,6 +311,11 @@ impl Effects {
         self.hub.shutdown();
         self.disk.snapshots().set_throttle_disabled(true);
         self.snapshot.join();
+
+        // Every acknowledged write is on disk already, so this failure loses nothing.
+        if let Err(error) = self.disk.confirm_last_write() {
+            tracing::warn!(error = %chain(&error), "cannot record the clean stop in the log");
+        }
     }
 
     fn free_compacted_history(&self, before: Arc<Keyspace>) {

@@ -85,6 +85,11 @@ impl Log {
         journal.append(&mut || preparer.take(), mark, entries, hard_state, must_sync)
     }
 
+    /// See [`Journal::confirm_last_batch`].
+    pub(super) fn confirm_last_batch(&mut self) -> Result<(), DiskError> {
+        self.journal.confirm_last_batch()
+    }
+
     /// Schedules removal of the WAL segments in which every entry's index is at most `through` and below `keep_from`.
     pub(super) fn compact(&mut self, through: u64, keep_from: u64) -> Result<(), DiskError> {
         // This runs on every tick. An append may never come, since such an error rejects writes like a full disk.

@@ -103,3 +103,20 @@ fn serves_multiple_addresses_and_peer_port_rejects_clients() {
     assert_eq!(response.status, 501);
     assert!(response.body.contains("protocol of the members"), "{response:?}");
 }
+
+#[test]
+fn damaged_last_write_is_reported_after_a_clean_stop() {
+    let server = Server::start();
+    assert_eq!(server.request("PUT", "/v2/keys/k", "value=acknowledged").status, 201);
+    let dir = server.stop();
+
+    let settings = config(dir.path());
+    let segment = settings.data_dir.join("log/0000000000000001.wal");
+    let mut bytes = std::fs::read(&segment).unwrap();
+    let offset = bytes.windows(12).position(|window| window == b"acknowledged").unwrap();
+    bytes[offset] ^= 1;
+    std::fs::write(&segment, bytes).unwrap();
+
+    let error = Server::start_in(dir, settings).err().expect("the start fails");
+    assert!(format!("{error:?}").contains("was synced"), "{error:?}");
+}

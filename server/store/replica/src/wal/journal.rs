@@ -264,6 +264,21 @@ impl<F: Files> Journal<F> {
         Ok(())
     }
 
+    /// Repeats the hard state at a clean stop. Only a later record shows that a batch was synced, so without this one,
+    /// the next start would take damage in the last batch for a torn write, and discard it.
+    ///
+    /// Writes nothing if the segment is full, since a stop must not wait for disk space.
+    pub fn confirm_last_batch(&mut self) -> Result<(), F::Error> {
+        let fits = self.current.offset + HARD_STATE_BYTES + SEAL_RECORD_BYTES <= self.segment_bytes;
+        if self.current.is_empty() || !fits {
+            return Ok(());
+        }
+
+        self.sync()?;
+        self.write_to_current(std::iter::once(&Record::hard_state(&self.hard_state)))?;
+        self.sync()
+    }
+
     /// Drops the oldest segments whose entry indexes are all `< keep_from` and `<= through`, and returns
     /// their paths, which the caller must pass to [`remove_segment`] in order, now or later. The entry at a
     /// snapshot's index is kept, because its term shows whether the log matches the snapshot.
