@@ -2,7 +2,7 @@
 
 mod context;
 pub(crate) mod dial_stdio;
-mod multiplex;
+pub(crate) mod multiplex;
 pub(crate) mod ssh;
 
 use std::io;

@@ -4,6 +4,9 @@
 //! engine, for which it is a ping. Frames follow: the stream's number (4 bytes, big-endian), the [`Kind`] (1), the
 //! payload's length (4) and the payload. Frames of an unknown kind or stream are ignored.
 
+#[cfg(any(test, fuzzing))]
+pub(crate) mod fuzz;
+
 use std::collections::HashMap;
 use std::io;
 use std::os::fd::AsFd;
