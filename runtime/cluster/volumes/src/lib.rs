@@ -21,6 +21,8 @@ mod contents;
 mod control;
 mod digest;
 mod encoding;
+#[cfg(any(test, fuzzing))]
+mod fuzz;
 pub mod inspect;
 mod mirror;
 mod pass;
@@ -36,6 +38,8 @@ mod walk;
 
 pub use connection::Connection;
 pub use control::Control;
+#[cfg(any(test, fuzzing))]
+pub use fuzz::check as fuzz_volume_frames;
 pub use mirror::{MirrorError, Mirrors, Thaw, is_short_of_space};
 pub use protocol::{Offer, VolumeSettings};
 pub use receiver::Receiver;
@@ -44,5 +48,8 @@ pub use staging::check_space;
 
 const BOOT_ID_PATH: &str = "/proc/sys/kernel/random/boot_id";
 
+#[cfg(test)]
+#[path = "../../../../tests/fuzz/mutate.rs"]
+mod mutate;
 #[cfg(test)]
 mod tests;
