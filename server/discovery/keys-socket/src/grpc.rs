@@ -46,21 +46,21 @@ pub(crate) async fn pipe(rate: &RateLimit, client: impl AsyncRead + AsyncWrite, 
 }
 
 /// Finds the frames in what a client sends.
-struct FrameMeter {
+pub(crate) struct FrameMeter {
     /// The bytes before the next frame header.
     skip: usize,
     header: Vec<u8>,
 }
 
 impl FrameMeter {
-    fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Self {
             skip: PREFACE_BYTES,
             header: Vec::with_capacity(FRAME_HEADER_BYTES),
         }
     }
 
-    fn cost(&mut self, mut bytes: &[u8]) -> Duration {
+    pub(crate) fn cost(&mut self, mut bytes: &[u8]) -> Duration {
         let mut cost = Duration::ZERO;
         loop {
             let skipped = self.skip.min(bytes.len());

@@ -14,6 +14,8 @@
 mod caller;
 mod consul;
 mod forward;
+#[cfg(any(test, fuzzing))]
+mod fuzz;
 mod grpc;
 mod ledger;
 mod listener;
@@ -24,7 +26,7 @@ mod request;
 mod response;
 mod routes;
 mod setting;
-#[cfg(test)]
+#[cfg(any(test, fuzzing))]
 mod test_engine;
 mod view;
 
@@ -42,6 +44,8 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 use caller::{Caller, Host};
+#[cfg(any(test, fuzzing))]
+pub use fuzz::check as fuzz_keys_socket;
 
 /// Serves the keys sockets of one engine.
 #[derive(Debug)]
@@ -122,3 +126,7 @@ impl KeysSocketServer for KeysServer {
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
+
+#[cfg(test)]
+#[path = "../../../../tests/fuzz/mutate.rs"]
+mod mutate;
