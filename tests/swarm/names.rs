@@ -70,6 +70,23 @@ fn volume_name_resolves_to_the_same_data_from_every_host() {
 }
 
 #[test]
+fn simultaneous_creates_make_one_volume() {
+    let hosts = start_cluster(2);
+    let sockets = [0, 1].map(|host_index| cluster_docker_cli(&hosts, host_index));
+
+    for name in ["one", "two", "three", "four", "five"] {
+        std::thread::scope(|scope| {
+            for docker in &sockets {
+                scope.spawn(move || assert_eq!(docker.ok(&["volume", "create", name]), name));
+            }
+        });
+
+        let has_volume = |host_index: &u8| hosts.docker(*host_index)[0].run(&["volume", "inspect", name]).code == 0;
+        assert_eq!((0..2).filter(has_volume).count(), 1, "{name}");
+    }
+}
+
+#[test]
 fn an_inherited_volume_keeps_its_container_on_its_host() {
     let hosts = start_cluster(2);
     let docker = cluster_docker_cli(&hosts, 0);

@@ -10,7 +10,9 @@ use berth_scheduler::services::protection::check_giving_up;
 use berth_scheduler::volumes::commands::{check_not_moving, volume_moving_error};
 use berth_scheduler::volumes::evidence::{check_own_copy, is_used_by};
 use berth_scheduler::volumes::orders::{abandon_volume, check_not_lost, is_abandoned_by_removal};
-use berth_scheduler::{LocalResource, Request, State};
+use berth_scheduler::{LocalResource, Request, State, keys};
+use berth_sdk::{DeleteOptions, SetOptions};
+use berth_services::error_codes::KEY_EXISTS;
 use berth_wire::docker::{VolumeKind, VolumeResource};
 use berth_wire::ids::HostId;
 use berth_wire::message;
@@ -21,7 +23,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 
 use super::pins::{Holder, add_host_restriction};
 use super::request_head::RequestHead;
@@ -43,6 +45,18 @@ const MAX_REMEMBERED_VOLUME_NAMES: usize = 10_000;
 const UNREACHABLE_CACHE_TTL: Duration = Duration::from_secs(5);
 /// How many volumes are looked up to find the host of a Compose project.
 const MAX_PROJECT_VOLUMES: usize = 32;
+/// How long a new volume's name stays reserved if its creation does not finish. It outlasts the engine's response and
+/// the host's report.
+const RESERVATION_TTL: Duration = Duration::from_secs(30);
+/// A request fails if others keep the name reserved for this long, which outlasts the reservation of a failed host.
+const RESERVATION_TIMEOUT: Duration = Duration::from_secs(40);
+/// How often a request tries to reserve a name that another one has. Each attempt is a write to the store.
+const RESERVATION_RETRY_INTERVAL: Duration = Duration::from_millis(200);
+
+/// The key that reserves a volume's name. No container's name has a colon, and an invalid name stays one segment.
+fn reservation_key(name: &str) -> String {
+    keys::document_key("names", format!("volume:{}", url_encode(name)))
+}
 
 fn volume_inspect_path(name: &str) -> String {
     format!("/volumes/{}?berth-cluster=1", url_encode(name))
@@ -348,16 +362,67 @@ impl Router {
             return Ok(self.forward_locally(head));
         }
 
-        // Without a majority, this host cannot rule out that another one has the volume.
-        if !self.has_volume(name).await? {
-            self.store.require_majority("volume", name).await?;
+        if self.has_volume(name).await? {
+            return self.ensure_volume(head, name, &request).await;
         }
+
+        // Without a majority, this host cannot rule out that another one has the volume.
+        self.store.require_majority("volume", name).await?;
+        let is_on_other_host = self.find_volume(name).await? != self.identity.id;
+        if is_on_other_host {
+            return self.ensure_volume(head, name, &request).await;
+        }
+
+        // The view must catch up again, since the previous holder of the reservation may have created the volume. After
+        // an error the reservation is left to expire, because the volume may exist without a record.
+        self.reserve_volume_name(name).await?;
+        self.store.require_majority("volume", name).await?;
+        let route = self.ensure_volume(head, name, &request).await?;
+
+        // If this fails, the key expires.
+        let key = reservation_key(name);
+        drop(self.store.client.delete(&key, &DeleteOptions::default()).await);
+        Ok(route)
+    }
+
+    /// Waits until no other request is creating a volume of this name, and makes later ones wait.
+    async fn reserve_volume_name(&self, name: &str) -> Result<(), ClusterError> {
+        let key = reservation_key(name);
+        let only_if_free = SetOptions {
+            ttl: Some(RESERVATION_TTL.as_secs()),
+            prev_exist: Some(false),
+            ..SetOptions::default()
+        };
+
+        let deadline = Instant::now() + RESERVATION_TIMEOUT;
+        while Instant::now() < deadline {
+            let own_id = self.identity.id.as_str();
+            let written = self.store.client.set(&key, own_id, &only_if_free).await;
+            // Any other error, such as a full disk of the store, is no evidence of a second request.
+            let is_taken = written.is_err_and(|error| error.store_code() == Some(KEY_EXISTS));
+            if !is_taken {
+                return Ok(());
+            }
+            sleep(RESERVATION_RETRY_INTERVAL).await;
+        }
+        Err(ClusterError::unavailable(format!(
+            "volume {name} is being created by another request: repeat the command"
+        )))
+    }
+
+    /// Sends a request to create a volume to the host that has it, or else to this one, and waits for its record.
+    async fn ensure_volume(
+        self: &Arc<Self>,
+        head: &RequestHead,
+        name: &str,
+        request: &Value,
+    ) -> Result<Route, ClusterError> {
         let host = self.find_volume(name).await?;
         self.remember_requested_volume(name);
 
         let response = self
             .engines
-            .send(&host, Method::POST, &head.target, Some(&request), LOCAL_TIMEOUT)
+            .send(&host, Method::POST, &head.target, Some(request), LOCAL_TIMEOUT)
             .await?;
 
         // Wait for the store to record the volume even if it already existed, since an earlier create may not

@@ -29,6 +29,7 @@
 //! | `access/FINGERPRINT` | a person's grant | the host that received the request |
 //! | `removed/HOST` | makes members reject the host's certificate | the host that removes it |
 //! | `names/NAME` | a container name reserved by a `rename` in progress | the host that received the request |
+//! | `names/volume:NAME` | a volume name reserved by a `volume create` in progress | the host that received the request |
 //! | `network` | the cluster network's mode and range; a condition for writes that depend on all overlays or host numbers | any host |
 //! | `tunnels/N` | host number N: its host, key, addresses and probe results | that host |
 //! | `networks/ID` | an overlay | the host that received the request |
