@@ -305,6 +305,7 @@ fn build_output_exports_files_instead_of_an_image() {
     assert_contains_all(listed.ok(), &["bin/busybox", "etc/passwd"]);
     assert_eq!(fixture.docker(&["images", "-aq"]).ok(), before.ok());
 
+    fixture.docker(&["buildx", "prune", "-f", "--filter=until=24h"]).ok();
     assert_contains_all(fixture.docker(&["buildx", "du"]).ok(), &["steps"]);
     fixture.docker(&["buildx", "prune", "-f"]).ok();
     assert!(!fixture.docker(&["buildx", "du"]).ok().contains("steps"));

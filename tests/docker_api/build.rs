@@ -326,7 +326,12 @@ fn supports_heredocs_and_run_mounts() {
         let line = shown.lines().find(|line| line.starts_with("Build Cache "));
         line.unwrap_or_default().replace("Build Cache ", "")
     };
-    assert_ne!(cache(), "0");
+    let entries = cache();
+    assert_ne!(entries, "0");
+    for keeps_all in ["--filter=until=24h", "--keep-storage=10GB"] {
+        bench.docker.ok(&["builder", "prune", "-f", keeps_all]);
+        assert_eq!(cache(), entries, "{keeps_all}");
+    }
     let left = bench.docker.ok(&["builder", "prune", "-f"]);
     assert_eq!(cache(), "0");
     assert!(left.contains("Total"), "{left}");

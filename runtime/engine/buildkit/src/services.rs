@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::sync::{Arc, Mutex, PoisonError};
 
+use berth_engine::{BuildCacheEntry, clock};
 use berth_wire::maps::CollectMap as _;
 use berth_wire::oci::host_architecture;
 use http::{Request, Response};
@@ -298,15 +299,20 @@ impl Connection {
     async fn prune(&self, request: Result<PruneRequest, Status>) -> Result<mpsc::Receiver<UsageRecord>, Status> {
         let request = request?;
         let is_filtered = request.filter.iter().any(|filter| !filter.is_empty());
-        if is_filtered || request.keep_duration != 0 || request.keep_bytes != 0 {
-            let reason = "pruning part of the build cache is not supported by this engine";
+        if is_filtered {
+            let reason = "this engine supports only the filter until for pruning the build cache";
             return Err(Status::new(Code::Unimplemented, reason));
         }
+
+        let keep_bytes = u64::try_from(request.keep_bytes.max(request.max_used_bytes)).unwrap_or(0);
+        let until = (request.keep_duration > 0).then(|| clock::now() - request.keep_duration);
+        let is_old =
+            move |entry: &BuildCacheEntry| until.is_none_or(|until| clock::unix_nanos(entry.last_used) < until);
         let (steps, size) = self
             .shared
             .engine
             .images()
-            .prune_build_cache()
+            .prune_build_cache(keep_bytes, is_old)
             .await
             .map_err(failure_to_grpc_status)?;
         let (sender, records) = mpsc::channel(1);

@@ -200,4 +200,6 @@ pub(crate) struct PruneRequest {
     pub(crate) keep_duration: i64,
     #[prost(int64, tag = "4")]
     pub(crate) keep_bytes: i64,
+    #[prost(int64, tag = "5")]
+    pub(crate) max_used_bytes: i64,
 }

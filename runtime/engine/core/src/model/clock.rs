@@ -11,7 +11,8 @@ pub fn now() -> i64 {
 }
 
 /// Converts a `SystemTime` to Unix nanoseconds, saturating.
-pub(crate) fn unix_nanos(time: SystemTime) -> i64 {
+#[must_use]
+pub fn unix_nanos(time: SystemTime) -> i64 {
     match time.duration_since(UNIX_EPOCH) {
         Ok(after) => i64::try_from(after.as_nanos()).unwrap_or(i64::MAX),
         Err(before) => i64::try_from(before.duration().as_nanos()).map_or(i64::MIN, |nanos| -nanos),

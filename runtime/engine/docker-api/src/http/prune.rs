@@ -1,8 +1,9 @@
 //! Prune routes for containers, images and the build cache.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use berth_engine::{Container, Image, clock};
+use berth_engine::{BuildCacheEntry, Container, Image, clock};
 use berth_wire::docker::{ImageDeleteItem, PruneBuildResponse, PruneContainersResponse, PruneImagesResponse};
 use http::StatusCode;
 
@@ -10,7 +11,7 @@ use super::images::removal_response_item;
 use super::params::Params;
 use super::{Api, ApiResult, json};
 use crate::error::Failure;
-use crate::filters::Filters;
+use crate::filters::{Filters, name_matches};
 
 const CONTAINER_FILTERS: [&str; 3] = ["label", "label!", "until"];
 const IMAGE_FILTERS: [&str; 4] = ["dangling", "label", "label!", "until"];
@@ -29,15 +30,24 @@ const BUILD_FILTERS: [&str; 12] = [
     "until",
 ];
 
+/// The parameters that say how many bytes of build cache may stay. The first is the older name of the second.
+const KEEP_PARAMS: [&str; 3] = ["keep-storage", "reserved-space", "max-used-space"];
+
 /// Parses the `until` filter: only objects created before it are pruned.
 pub(super) fn parse_until_filter(filters: &Filters) -> Result<Option<i64>, Failure> {
-    let mut values = filters.values("until").into_iter().flatten();
-    let (Some(text), None) = (values.next(), values.next()) else {
-        return match filters.values("until") {
-            None => Ok(None),
-            Some(_) => Err(Failure::MultipleUntilFilters),
-        };
+    parse_time_filter(filters, &["until"])
+}
+
+/// Parses the one value that these synonymous keys may have.
+fn parse_time_filter(filters: &Filters, keys: &[&str]) -> Result<Option<i64>, Failure> {
+    let mut values = keys.iter().filter_map(|key| filters.values(key)).flatten();
+    let Some(text) = values.next() else {
+        return Ok(None);
     };
+    if values.next().is_some() {
+        return Err(Failure::MultipleUntilFilters);
+    }
+
     let timestamp = clock::parse_since(text, clock::now());
     timestamp.map(Some).ok_or_else(|| Failure::Time(text.clone()))
 }
@@ -95,8 +105,9 @@ pub(crate) async fn prune_images(api: &Arc<Api>, params: &Params) -> ApiResult {
 
 /// Prunes the build cache.
 pub(crate) async fn prune_build_cache(api: &Arc<Api>, params: &Params) -> ApiResult {
-    Filters::parse(params.get_or_empty("filters"), &BUILD_FILTERS)?;
-    let (keys, reclaimed) = api.engine.images().prune_build_cache().await?;
+    let should_prune = parse_build_filters(params.get_or_empty("filters"))?;
+    let keep_bytes = parse_keep_bytes(params)?;
+    let (keys, reclaimed) = api.engine.images().prune_build_cache(keep_bytes, should_prune).await?;
     json(
         StatusCode::OK,
         &PruneBuildResponse {
@@ -104,4 +115,95 @@ pub(crate) async fn prune_build_cache(api: &Arc<Api>, params: &Params) -> ApiRes
             space_reclaimed: reclaimed,
         },
     )
+}
+
+/// Returns a test of whether an entry of the build cache matches all filters.
+fn parse_build_filters(text: &str) -> Result<impl Fn(&BuildCacheEntry) -> bool + Send + use<>, Failure> {
+    let filters = Filters::parse(text, &BUILD_FILTERS)?;
+    let until = parse_time_filter(&filters, &["until", "unused-for"])?;
+
+    Ok(move |entry: &BuildCacheEntry| {
+        // BuildKit's flags match with an empty value.
+        let has_flag = |key: &str, is_set: bool| {
+            filters.any(key, |value| match value.as_str() {
+                "" | "true" | "1" => is_set,
+                "false" | "0" => !is_set,
+                _ => false,
+            })
+        };
+
+        // As `system df` shows, an entry has no labels and no parent, and is never shared.
+        until.is_none_or(|until| clock::unix_nanos(entry.last_used) < until)
+            && filters.any("id", |pattern| name_matches(pattern, &entry.id))
+            && filters.any("type", |kind| kind == entry.kind())
+            && filters.any("description", |text| *text == entry.description)
+            && filters.any("parent", String::is_empty)
+            && filters.matches_labels(&BTreeMap::new())
+            && has_flag("inuse", entry.in_use)
+            && has_flag("mutable", entry.is_cache_mount)
+            && has_flag("shared", false)
+            && has_flag("private", true)
+    })
+}
+
+/// The largest of the [`KEEP_PARAMS`]; 0 without any.
+fn parse_keep_bytes(params: &Params) -> Result<u64, Failure> {
+    let mut keep_bytes = 0;
+    for name in KEEP_PARAMS {
+        let Some(value) = params.get(name).filter(|value| !value.is_empty()) else {
+            continue;
+        };
+        let bytes: i64 = value.parse().map_err(|_| Failure::BadParameter {
+            name,
+            value: value.to_owned(),
+        })?;
+        keep_bytes = keep_bytes.max(u64::try_from(bytes).unwrap_or(0));
+    }
+    Ok(keep_bytes)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::{Duration, SystemTime};
+
+    use super::*;
+
+    #[test]
+    fn build_filters_select_entries() {
+        let entry = |id: &str, is_cache_mount, hours| BuildCacheEntry {
+            id: id.to_owned(),
+            is_cache_mount,
+            description: format!("RUN {id}"),
+            size: 1,
+            last_used: SystemTime::now() - Duration::from_secs(3600) * hours,
+            in_use: false,
+        };
+        let entries = [entry("old", false, 48), entry("new", false, 1), entry("apt", true, 48)];
+
+        for (filters, expected) in [
+            ("", "old new apt"),
+            (r#"{"until":["24h"]}"#, "old apt"),
+            (r#"{"unused-for":["72h"]}"#, ""),
+            (r#"{"until":["24h"],"type":["regular"]}"#, "old"),
+            (r#"{"type":["exec.cachemount"]}"#, "apt"),
+            (r#"{"id":["^ne"]}"#, "new"),
+            (r#"{"description":["RUN old"]}"#, "old"),
+            (r#"{"parent":["old"]}"#, ""),
+            (r#"{"label":["a"]}"#, ""),
+            (r#"{"label!":["a"]}"#, "old new apt"),
+            (r#"{"inuse":["true"]}"#, ""),
+            (r#"{"mutable":["false"]}"#, "old new"),
+            (r#"{"shared":[""]}"#, ""),
+            (r#"{"private":[""]}"#, "old new apt"),
+        ] {
+            let should_prune = parse_build_filters(filters).unwrap();
+            let selected = entries.iter().filter(|entry| should_prune(entry));
+            let ids: Vec<&str> = selected.map(|entry| entry.id.as_str()).collect();
+            assert_eq!(ids.join(" "), expected, "{filters}");
+        }
+
+        for invalid in [r#"{"until":["soon"]}"#, r#"{"until":["1h"],"unused-for":["2h"]}"#] {
+            assert!(parse_build_filters(invalid).is_err(), "{invalid}");
+        }
+    }
 }

@@ -38,6 +38,18 @@ pub struct BuildCacheEntry {
     pub in_use: bool,
 }
 
+impl BuildCacheEntry {
+    /// BuildKit's name for the type of this entry.
+    #[must_use]
+    pub fn kind(&self) -> &'static str {
+        if self.is_cache_mount {
+            "exec.cachemount"
+        } else {
+            "regular"
+        }
+    }
+}
+
 /// A directory of `RUN --mount=type=cache`.
 struct CacheMount {
     path: PathBuf,
@@ -148,13 +160,46 @@ impl ImageStore {
         Ok(entries)
     }
 
-    /// Removes unused cache mounts and returns the bytes freed. The caller must hold the write lock.
-    pub(super) fn remove_unused_cache_mounts(&self) -> io::Result<u64> {
-        let mut size = 0;
-        for directory in self.cache_directories()? {
-            size += self.remove_cache_mount(&directory.path, directory.size)?;
+    /// Removes the steps and unused cache mounts that match `should_prune`, least recently used first. Unless
+    /// `keep_bytes` is 0, it stops once the whole cache is no larger. Returns the steps' keys and the bytes freed.
+    ///
+    /// # Errors
+    /// On an I/O error.
+    pub fn prune_build_cache(
+        &self,
+        keep_bytes: u64,
+        should_prune: &dyn Fn(&BuildCacheEntry) -> bool,
+    ) -> Result<(Vec<String>, u64), ImageError> {
+        let failed = || ImageError::io("pruning the build cache");
+        let write_guard = self.lock_for_write();
+        let mut entries = self.list_build_cache()?;
+        entries.sort_by_key(|entry| entry.last_used);
+
+        // Steps share layers, so an entry's size does not say what its removal frees.
+        let total_bytes = |mount_bytes: u64| self.step_cache_usage().0 + mount_bytes;
+        let mounts = entries.iter().filter(|entry| entry.is_cache_mount);
+        let mut mount_bytes: u64 = mounts.map(|entry| entry.size).sum();
+        let bytes_before = total_bytes(mount_bytes);
+
+        let mut keys = Vec::new();
+        for entry in entries.into_iter().filter(should_prune) {
+            if keep_bytes > 0 && total_bytes(mount_bytes) <= keep_bytes {
+                break;
+            }
+            if entry.is_cache_mount {
+                let path = self.root.join("caches").join(&entry.id);
+                mount_bytes -= self.remove_cache_mount(&path, entry.size).map_err(failed())?;
+            } else {
+                let key = format!("sha256:{}", entry.id);
+                self.remove_cached_step(&key).map_err(failed())?;
+                keys.push(key);
+            }
         }
-        Ok(size)
+        let freed_bytes = bytes_before.saturating_sub(total_bytes(mount_bytes));
+
+        drop(write_guard);
+        self.collect_garbage();
+        Ok((keys, freed_bytes))
     }
 
     /// Moves a `RUN --mount=type=cache` directory to the trash, unless a build is using it. Its files are
@@ -265,6 +310,22 @@ mod tests {
     }
 
     #[test]
+    fn prune_keeps_what_is_not_selected_or_fits() {
+        let temp_dir = tempfile::tempdir().unwrap();
+        let store = ImageStore::open(&temp_dir.path().join("images")).unwrap();
+        let ages = [("a", 400), ("b", 300), ("c", 200), ("d", 100)];
+        let [a, b, c, d] = ages.map(|(name, ago)| cache_step(&store, name, ago));
+        let entry_bytes = ENTRY_BYTES as u64;
+
+        let selected = store.prune_build_cache(0, &|entry| entry.description == "RUN c");
+        assert_eq!(selected.unwrap(), (vec![c], entry_bytes));
+
+        let oldest = store.prune_build_cache(entry_bytes, &|_| true);
+        assert_eq!(oldest.unwrap(), (vec![a, b], 2 * entry_bytes));
+        assert!(store.cached_step(&d).is_some());
+    }
+
+    #[test]
     fn evicts_least_recently_used_first() {
         let temp_dir = tempfile::tempdir().unwrap();
         let store = ImageStore::open(&temp_dir.path().join("images")).unwrap();
@@ -295,7 +356,7 @@ mod tests {
         assert!(store.cached_step(&old).is_none() && store.cached_step(&new).is_some());
         store.trim_build_cache_to(2 * entry_bytes).unwrap();
         assert_eq!(shown(), [directory(true), step("new")]);
-        let (keys, size) = store.prune_build_cache().unwrap();
+        let (keys, size) = store.prune_build_cache(0, &|_| true).unwrap();
         assert_eq!((keys, size / 900), (vec![new], 1));
         assert_eq!(shown(), [directory(true)]);
     }

@@ -89,25 +89,6 @@ impl ImageStore {
         (sizes.map(|layer| layer.size).sum(), state.steps.len())
     }
 
-    /// Removes all cached steps and unused cache mounts. Returns the step keys and the total bytes freed.
-    ///
-    /// # Errors
-    /// On an I/O error.
-    pub fn prune_build_cache(&self) -> Result<(Vec<String>, u64), ImageError> {
-        let (size, _) = self.step_cache_usage();
-        let write_guard = self.lock_for_write();
-        let keys: Vec<String> = self.state().steps.keys().cloned().collect();
-        for key in &keys {
-            self.remove_cached_step(key)
-                .map_err(ImageError::io("removing cached build steps"))?;
-        }
-        let caches = self.remove_unused_cache_mounts();
-        let caches = caches.map_err(ImageError::io("removing cache mounts"))?;
-        drop(write_guard);
-        self.collect_garbage();
-        Ok((keys, size + caches))
-    }
-
     pub(super) fn remove_cached_step(&self, key: &str) -> io::Result<()> {
         match fs::remove_file(self.step_path(key)) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),

@@ -382,12 +382,18 @@ impl Images<'_> {
         writing.await?
     }
 
-    /// Prunes the build cache. Returns the removed entries and the bytes reclaimed.
+    /// Removes the entries of the build cache that match `should_prune`, until at most `keep_bytes` remain. Returns
+    /// the removed steps and the bytes reclaimed.
     ///
     /// # Errors
     /// On I/O errors.
-    pub async fn prune_build_cache(self) -> Result<(Vec<String>, u64), Failure> {
-        let dropped = self.0.actions.with_image_store(ImageStore::prune_build_cache).await?;
+    pub async fn prune_build_cache(
+        self,
+        keep_bytes: u64,
+        should_prune: impl Fn(&BuildCacheEntry) -> bool + Send + 'static,
+    ) -> Result<(Vec<String>, u64), Failure> {
+        let prune = move |images: &ImageStore| images.prune_build_cache(keep_bytes, &should_prune);
+        let dropped = self.0.actions.with_image_store(prune).await?;
         self.0.emit_pruned("builder", dropped.1);
         Ok(dropped)
     }
@@ -424,13 +430,8 @@ impl Images<'_> {
 fn build_cache_usage_row(cached: BuildCacheEntry) -> DiskCache {
     let used = clock::render(clock::unix_nanos(cached.last_used));
     DiskCache {
+        kind: cached.kind().to_owned(),
         id: cached.id,
-        kind: if cached.is_cache_mount {
-            "exec.cachemount"
-        } else {
-            "regular"
-        }
-        .to_owned(),
         description: cached.description,
         in_use: cached.in_use,
         shared: false,
