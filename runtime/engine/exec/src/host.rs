@@ -37,6 +37,9 @@ pub use usage::{CpuUsage, IoCount, MemoryUsage, Usage};
 /// The cgroup v2 file that enables controllers for child cgroups.
 const SUBTREE_CONTROL: &str = "cgroup.subtree_control";
 
+/// A container can enlarge its own files at will. What lies beyond this much is cut off without being blanked first.
+const MAX_PADDING_BYTES: usize = 64 << 10;
+
 /// Namespaces and sockets that the host setup steps create and this process holds open.
 #[derive(Debug, Default)]
 pub(crate) struct HostResources {
@@ -245,7 +248,8 @@ pub(crate) fn convert_protocol(protocol: berth_plan::Protocol) -> Protocol {
     }
 }
 
-/// Writes a container's file with the given mode. Keeps the inode, because the file may be bind-mounted.
+/// Writes a container's file with the given mode. Keeps the inode, because the file may be bind-mounted. The
+/// container may be reading it, so it is overwritten before it is cut, and is never empty in between.
 ///
 /// # Errors
 /// When the file cannot be written.
@@ -254,11 +258,20 @@ pub fn write_file(path: &Path, mode: u32, content: &str) -> Result<(), ExecError
         let mut file = OpenOptions::new()
             .write(true)
             .create(true)
-            .truncate(true)
+            .truncate(false)
             .mode(mode)
             .custom_flags(OFlags::NOFOLLOW.bits().cast_signed())
             .open(path)?;
-        file.write_all(content.as_bytes())?;
+
+        // Empty lines cover the end of a longer text, whose last part of a line could read as another address.
+        let length = content.len() as u64;
+        let excess = file.metadata()?.len().saturating_sub(length);
+        let padding = "\n".repeat(usize::try_from(excess).unwrap_or(usize::MAX).min(MAX_PADDING_BYTES));
+        file.write_all([content, padding.as_str()].concat().as_bytes())?;
+        if excess > 0 {
+            file.set_len(length)?;
+        }
+
         // Set the mode regardless of the umask and the previous mode.
         File::set_permissions(&file, Permissions::from_mode(mode))
     };
@@ -285,6 +298,28 @@ mod tests {
         assert_eq!(fs::read_to_string(&path).unwrap(), "short");
         std::os::unix::fs::symlink(&path, dir.path().join("link")).unwrap();
         write_file(&dir.path().join("link"), 0o600, "").unwrap_err();
+    }
+
+    #[test]
+    fn rewritten_file_never_lacks_the_lines_that_stay() {
+        const KEPT: &str = "127.0.0.1\tlocalhost\n";
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("hosts");
+        let longer = format!("{KEPT}172.29.0.2\tweb\n");
+        write_file(&path, 0o644, KEPT).unwrap();
+
+        std::thread::scope(|scope| {
+            let writer = scope.spawn(|| {
+                for text in [longer.as_str(), KEPT].repeat(1000) {
+                    write_file(&path, 0o644, text).unwrap();
+                }
+            });
+            while !writer.is_finished() {
+                let text = fs::read_to_string(&path).unwrap();
+                assert!(text.starts_with(KEPT), "{text:?}");
+            }
+        });
+        assert_eq!(fs::read_to_string(&path).unwrap(), KEPT);
     }
 
     #[test]
