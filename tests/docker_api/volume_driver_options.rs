@@ -41,12 +41,15 @@ fn volumes_leave_the_mounts_of_the_host_and_their_files() {
     let volumes = bench.data_dir().join("volumes");
     let binds = "mount --rbind $device _data; mkdir old; mount --bind $device/a/b old";
     run_in(&volumes.join("disks"), &format!("{device}; {binds}"));
+    let refused = docker.run(&["volume", "rm", "disks"]);
+    refused.assert_fails("volumes/disks/old: unmount it first");
+    assert_eq!(docker.ok(&["volume", "ls", "-q"]), "disks");
+
+    run_in(&volumes, "umount disks/old");
     docker.ok(&["volume", "rm", "disks"]);
     assert_eq!(fs::read_to_string(disks.join("a/b/file")).unwrap(), "1\n");
-    run_in(
-        &volumes,
-        &format!("{device}; umount ..?*/old; rm -r ..?*; umount -R $device"),
-    );
+    assert_eq!(mounts_below(&volumes), 0);
+    run_in(&volumes, &format!("{device}; umount -R $device"));
     bench.finish();
 }
 

@@ -24,6 +24,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use berth_exec::MountTable;
 use berth_wire::data::{Evidence, is_bind};
 use berth_wire::message;
 use serde::{Deserialize, Serialize};
@@ -397,7 +398,29 @@ impl Volumes {
             .get(name)
             .ok_or_else(|| Failure::NoSuchVolume(name.to_owned()))?;
         volume.check_unmarked()?;
+        self.check_no_inner_mount(name)?;
         self.rename_to_trash(&mut by_name, name)
+    }
+
+    /// Fails if a file system is mounted among a volume's files. It would move along, and keep them from being deleted.
+    fn check_no_inner_mount(&self, name: &str) -> Result<(), Failure> {
+        // A volume's directory may be a link. Only the link is removed then, so it is not followed.
+        let (Ok(root), Ok(table)) = (self.root.canonicalize(), MountTable::read()) else {
+            return Ok(());
+        };
+        let Some(mount) = mounted::find_inner_mount(&table, &root.join(name)) else {
+            return Ok(());
+        };
+
+        let reason = format!(
+            "a file system is mounted at {}: unmount it first",
+            mount.point.display()
+        );
+        Err(Failure::Volume {
+            name: name.to_owned(),
+            doing: "removing it",
+            source: io::Error::new(io::ErrorKind::ResourceBusy, reason),
+        })
     }
 
     fn rename_to_trash(&self, by_name: &mut BTreeMap<String, Volume>, name: &str) -> Result<RemovedVolume, Failure> {

@@ -10,10 +10,12 @@ use std::net::ToSocketAddrs as _;
 use std::path::Path;
 use std::sync::{Mutex, PoisonError};
 
+use berth_exec::{Mount, MountTable};
 use rustix::fs::{AtFlags, CWD, StatxFlags, statx};
 use rustix::io::Errno;
 use rustix::mount::{MountFlags, MountPropagationFlags, UnmountFlags};
 
+use super::DATA_DIR;
 use crate::model::error::{Failure, InvalidRequest};
 
 const VALID_OPTIONS: [&str; 4] = ["device", "o", "size", "type"];
@@ -193,6 +195,17 @@ pub(super) fn unmount_volume(data: &Path) -> io::Result<()> {
     }
 }
 
+/// Finds a mount in a volume's directory that [`unmount_volume`] would leave. `directory` has no links.
+pub(super) fn find_inner_mount<'a>(table: &'a MountTable, directory: &Path) -> Option<&'a Mount> {
+    let data = directory.join(DATA_DIR);
+    table.mounts().iter().find(|mount| {
+        let is_inside = mount.point.starts_with(directory) && mount.point != directory && mount.point != data;
+        // A mount on the data directory takes its own mounts along.
+        let is_in_data = |parent: &Mount| parent.point.starts_with(&data);
+        is_inside && !table.get(mount.parent).is_some_and(is_in_data)
+    })
+}
+
 pub(super) fn is_mounted(data: &Path) -> io::Result<bool> {
     let mount = |path: &Path| statx(CWD, path, AtFlags::empty(), StatxFlags::MNT_ID).map(|found| found.stx_mnt_id);
     Ok(mount(data)? != mount(data.parent().unwrap_or(data))?)
@@ -228,6 +241,23 @@ mod tests {
                 (Ok(()), Some(_)) | (Err(_), None) => false,
             };
             assert!(matches, "{pairs:?}: {checked:?}");
+        }
+    }
+
+    #[test]
+    fn inner_mounts_are_those_that_would_stay() {
+        // Each mount is its ID, its parent's, and its mount point.
+        for (mounts, expected) in [
+            (&[(2, 1, "/v/db/_data/videos")][..], Some(2)),
+            (&[(2, 1, "/v/db/old")], Some(2)),
+            (&[(2, 1, "/v/db/_data/covered"), (3, 1, "/v/db/_data")], Some(2)),
+            (&[(2, 1, "/v/db/_data"), (3, 2, "/v/db/_data/videos")], None),
+            (&[(2, 1, "/v"), (3, 2, "/v/db2/_data/videos")], None),
+        ] {
+            let line = |(id, parent, point): &(u64, u64, &str)| format!("{id} {parent} 8:1 / {point} rw - ext4 a rw");
+            let table = MountTable::parse(&Vec::from_iter(mounts.iter().map(line)).join("\n"));
+            let found = find_inner_mount(&table, Path::new("/v/db"));
+            assert_eq!(found.map(|mount| mount.id), expected, "{mounts:?}");
         }
     }
 
