@@ -20,19 +20,28 @@ fn wait_for_state(bench: &TestBench, name: &str, expected: &str) {
     });
 }
 
-/// A drain would call the host empty. The list is read without a pause, since a cleanup takes milliseconds.
+/// A drain would call the host empty. The state is read without a pause, since a cleanup takes milliseconds.
 #[test]
-fn crash_loop_is_never_listed_as_exited() {
+fn crash_loop_is_never_reported_as_exited() {
     let bench = TestBench::new();
     bench
         .docker
         .ok(&["run", "-d", "--name=loop", "--restart=always", "app", "false"]);
-    let restarts = || bench.docker.inspect("loop", "/RestartCount").parse::<u64>().unwrap();
+    let get = |path: &str| {
+        request_unix(&bench.engine.socket(), "GET", path, &[], b"")
+            .unwrap()
+            .json()
+    };
+    let restarts = || {
+        let inspected = get("/containers/loop/json");
+        assert_ne!(inspected["State"]["Status"], "exited");
+        inspected["RestartCount"].as_u64().unwrap()
+    };
+
     let (wanted, started) = (restarts() + 2, Instant::now());
     while restarts() < wanted {
         assert!(started.elapsed() < TIMEOUT, "too few restarts");
-        let list = request_unix(&bench.engine.socket(), "GET", "/containers/json?all=1", &[], b"");
-        assert_ne!(list.unwrap().json()[0]["State"], "exited");
+        assert_ne!(get("/containers/json?all=1")[0]["State"], "exited");
     }
     bench.finish();
 }

@@ -127,8 +127,8 @@ pub(crate) struct ContainerEntry {
 }
 
 impl ContainerEntry {
-    /// The container as lists show it. Its record says `exited` until the cleanup is over, even if a restart follows.
-    fn listed(&self) -> Arc<Container> {
+    /// The container as clients see it. Its record says `exited` until the cleanup is over, even if a restart follows.
+    fn reported(&self) -> Arc<Container> {
         let mut container = Arc::clone(&self.container);
         if self.lifecycle.is_cleaning_before_restart() {
             Arc::make_mut(&mut container).run.status = Status::Restarting;
@@ -341,7 +341,7 @@ impl EventLoop {
     }
 
     fn list_newest_first(&self) -> Vec<Arc<Container>> {
-        let mut containers: Vec<_> = self.containers.values().map(ContainerEntry::listed).collect();
+        let mut containers: Vec<_> = self.containers.values().map(ContainerEntry::reported).collect();
         containers.sort_by(|left, right| right.created.cmp(&left.created).then_with(|| left.id.cmp(&right.id)));
         containers
     }

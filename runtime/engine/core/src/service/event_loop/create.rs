@@ -235,7 +235,7 @@ impl EventLoop {
     pub(super) fn find_container(&self, reference: &str) -> Result<ContainerSnapshot, Failure> {
         let entry = &self.containers[&self.resolve_container_id(reference)?];
         Ok(ContainerSnapshot {
-            container: Arc::clone(&entry.container),
+            container: entry.reported(),
             run: entry.run.subscribe(),
             execs: self.execs.running_in(&entry.container.id),
         })

@@ -144,7 +144,18 @@ impl EventLoop {
         let Some(entry) = self.containers.get_mut(id) else {
             return;
         };
-        for effect in entry.lifecycle.step(input) {
+        let was_restart_expected = entry.lifecycle.is_cleaning_before_restart();
+        let effects = entry.lifecycle.step(input);
+
+        // A kill during the cleanup ends the reported `restarting`, with no event and no change of the record's status.
+        if was_restart_expected
+            && !entry.lifecycle.is_cleaning_before_restart()
+            && let Some(gate) = &self.actions.shared.gate
+        {
+            gate.on_container_changed(id);
+        }
+
+        for effect in effects {
             self.apply_effect(id, effect);
         }
     }
