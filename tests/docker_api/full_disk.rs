@@ -125,6 +125,31 @@ fn full_disk_keeps_containers_running_and_is_recoverable() {
     small.finish();
 }
 
+#[test]
+fn named_images_are_removed_from_a_full_disk() {
+    let mut small = SmallDiskEngine::new(DISK_SIZE_MIB);
+    let docker = small.docker.clone();
+    docker.ok(&["create", "--name", "user", "app", "true"]);
+    docker.ok(&["commit", "user", "first"]);
+    docker.ok(&["commit", "--message", "another", "user", "second"]);
+    let has_image = |name: &str| docker.run(&["image", "inspect", name]).code == 0;
+
+    for (name, removal) in [("first", &["rmi", "first"][..]), ("second", &["image", "prune", "-af"])] {
+        drop(small.disk.as_ref().unwrap().fill());
+        docker.run(&["tag", "app", "more"]).assert_fails("No space left");
+        assert!(has_image(name));
+        docker.ok(removal);
+        assert!(!has_image(name));
+    }
+
+    small.engine.kill();
+    small.engine.restart();
+    assert_eq!(["app", "first", "second"].map(has_image), [true, false, false]);
+    std::fs::remove_file(small.scratch.join("engine").join("fill")).unwrap();
+    docker.ok(&["rm", "user"]);
+    small.finish();
+}
+
 /// Fills the disk until only `mebibytes` MiB are free.
 fn fill_disk_leaving(disk: &Path, mebibytes: u64) -> std::path::PathBuf {
     let mut command = Command::new("df");

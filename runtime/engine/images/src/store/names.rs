@@ -112,12 +112,17 @@ impl ImageStore {
         let bytes = files::encode_names(&names);
         write_atomic(&self.temp_path(), &self.root.join("names.json"), &bytes)
             .map_err(ImageError::io("writing the names of images"))?;
+        self.set_names_in_memory(&names);
+        Ok(())
+    }
+
+    /// Replaces the references without writing them. The caller must hold the write lock.
+    pub(super) fn set_names_in_memory(&self, names: &BTreeMap<Reference, String>) {
         let before = std::mem::replace(&mut self.state().names, names.clone());
         for removed in before.keys().filter(|name| !names.contains_key(name)) {
             // Ignore errors: the tag's timestamp file does not exist if an older Berth version set the tag.
             drop(fs::remove_file(self.tag_marker_path(removed)));
         }
-        Ok(())
     }
 }
 

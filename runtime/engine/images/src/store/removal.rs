@@ -87,8 +87,7 @@ impl ImageStore {
         if !names.is_empty() {
             self.update_names(|references| references.retain(|name, _| !names.contains(name)))?;
         }
-        let untagged = |name: &Reference| RemovedImageItem::Untagged(name.familiar_string());
-        Ok(names.iter().map(untagged).collect())
+        Ok(untagged_items(names))
     }
 
     /// Removes an unused image, unless it has children, or has a tag and was not last tagged at `tagged`.
@@ -124,8 +123,51 @@ impl ImageStore {
             names,
             delete_image,
         } = plan_removal(&self.state(), reference, options, &in_use)?;
-        let mut removed = self.remove_names(&names)?;
-        let mut next = delete_image.then_some(id);
+
+        match self.remove_names(&names) {
+            Ok(mut removed) if delete_image => {
+                removed.extend(self.delete_with_parents(id, options, &in_use)?);
+                Ok(removed)
+            }
+            Err(ImageError::Io { source, .. }) if delete_image && source.kind() == io::ErrorKind::StorageFull => {
+                self.remove_on_full_disk(id, &names, options, &in_use)
+            }
+            result => result,
+        }
+    }
+
+    /// Deletes an image before its names are written, which takes space. If that write fails again or is interrupted,
+    /// the next start drops the names of the missing image.
+    fn remove_on_full_disk(
+        &self,
+        id: String,
+        names: &[Reference],
+        options: RemoveImageOptions,
+        in_use: &impl Fn(&str) -> Option<ContainerUsingImage>,
+    ) -> Result<Vec<RemovedImageItem>, ImageError> {
+        let mut remaining = self.state().names.clone();
+        remaining.retain(|name, _| !names.contains(name));
+        self.set_names_in_memory(&remaining);
+
+        let mut removed = untagged_items(names);
+        removed.extend(self.delete_with_parents(id, options, in_use)?);
+        self.empty_trash();
+
+        if let Err(error) = self.update_names(|_| {}) {
+            tracing::warn!(%error, "the names of a removed image stay on disk until the next change");
+        }
+        Ok(removed)
+    }
+
+    /// Deletes an image that has no names, and the parents that nothing else needs.
+    fn delete_with_parents(
+        &self,
+        id: String,
+        options: RemoveImageOptions,
+        in_use: &impl Fn(&str) -> Option<ContainerUsingImage>,
+    ) -> Result<Vec<RemovedImageItem>, ImageError> {
+        let mut removed = Vec::new();
+        let mut next = Some(id);
         while let Some(id) = next {
             let parent = self.state().parents().remove(&id);
             self.delete(&id)?;
@@ -233,6 +275,11 @@ fn plan_removal_by_id(
         names,
         delete_image,
     })
+}
+
+fn untagged_items(names: &[Reference]) -> Vec<RemovedImageItem> {
+    let untagged = |name: &Reference| RemovedImageItem::Untagged(name.familiar_string());
+    names.iter().map(untagged).collect()
 }
 
 fn short_id(id: &str) -> String {
