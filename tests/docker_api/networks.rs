@@ -427,3 +427,19 @@ fn network_has_ipv6_only_when_enabled() {
     ]);
     bench.finish();
 }
+
+#[test]
+fn stopped_container_leaves_a_removed_network() {
+    let bench = TestBench::new();
+    let docker = &bench.docker;
+    docker.ok(&["create", "--name", "box", "app", "true"]);
+    create_network(&bench, "gone", 1, &[]);
+    docker.ok(&["network", "connect", "gone", "box"]);
+    docker.ok(&["network", "rm", "gone"]);
+    docker.run(&["start", "box"]).assert_fails("not found");
+
+    docker.ok(&["network", "disconnect", "gone", "box"]);
+    docker.ok(&["start", "--attach", "box"]);
+    docker.ok(&["rm", "box"]);
+    bench.finish();
+}

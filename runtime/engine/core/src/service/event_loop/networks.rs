@@ -470,6 +470,9 @@ impl EventLoop {
         if find_pseudo_network(reference).is_some_and(|(name, _)| name == "host") {
             return Err(NetworkFailure::HostNetwork.into());
         }
+        if self.detach_from_missing_network(reference, container_ref)? {
+            return Ok(None);
+        }
         let network = self.networks.find(reference)?.clone();
         let id = match self.resolve_container_id(container_ref) {
             Err(_) if force => return Err(NetworkFailure::NoEndpoint(container_ref.to_owned()).into()),
@@ -505,6 +508,27 @@ impl EventLoop {
         })?;
         self.publish_registrations();
         Ok(address.map(|address| (id, address)))
+    }
+
+    /// Lets a stopped container leave a network that no longer exists, even if another one has its name now. Returns
+    /// whether the request was about such a network.
+    fn detach_from_missing_network(&mut self, reference: &str, container_ref: &str) -> Result<bool, Failure> {
+        let Ok(id) = self.resolve_container_id(container_ref) else {
+            return Ok(false);
+        };
+        let entry = &self.containers[&id];
+        let is_stopped = matches!(entry.lifecycle.phase(), Phase::Idle | Phase::Waiting);
+        let missing = entry.container.attachments.iter().position(|attachment| {
+            let is_meant = attachment.name == reference || attachment.network == reference;
+            is_meant && self.networks.get(&attachment.network).is_none()
+        });
+        let Some(index) = missing.filter(|_| is_stopped) else {
+            return Ok(false);
+        };
+
+        self.save_then_update(&id, |container| drop(container.attachments.remove(index)))?;
+        self.publish_registrations();
+        Ok(true)
     }
 
     /// IDs of the networks with external access, that is, those not created with `--internal`.
