@@ -5,7 +5,7 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
-use berth_harness::run;
+use berth_harness::{request_unix, run};
 use serde_json::{Value, json};
 
 use crate::TestBench;
@@ -49,6 +49,14 @@ fn image_can_contain_a_duplicate_layer() {
     };
     docker.ok(&["load", "-i", &duplicate_layer_archive(&bench)]);
     works("twice");
+
+    docker.ok(&["rmi", "app"]);
+    let usage = request_unix(&bench.engine.socket(), "GET", "/system/df", &[], b"");
+    let usage = usage.unwrap().json();
+    let mut rows = usage["Images"].as_array().unwrap().iter();
+    let row = rows.find(|row| row["RepoTags"][0] == "twice:latest").unwrap();
+    assert_eq!(row["SharedSize"], 0, "no other image has its layer");
+
     let dir = bench.scratch.join("build");
     fs::create_dir(&dir).unwrap();
     let dockerfile = "FROM twice\nRUN echo made > /made\nCMD [\"cat\", \"/made\"]\n";

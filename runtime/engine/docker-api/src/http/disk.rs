@@ -1,6 +1,6 @@
 //! `GET /system/df`: disk usage.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use berth_engine::{Container, Image, Volume, clock};
@@ -45,16 +45,17 @@ fn image_usage(images: &[Image], containers: &[Arc<Container>]) -> Vec<ImageSumm
     for id in containers.iter().flat_map(|container| container.image_ids()) {
         *containers_per_image.entry(id).or_default() += 1;
     }
-    let mut uses_per_layer: BTreeMap<&str, u64> = BTreeMap::new();
-    for layer in images.iter().flat_map(|image| &image.layers) {
-        *uses_per_layer.entry(layer).or_default() += 1;
+    let mut images_per_layer: BTreeMap<&str, u64> = BTreeMap::new();
+    // An image can have the same layer twice.
+    for layer in images.iter().flat_map(|image| BTreeSet::from_iter(&image.layers)) {
+        *images_per_layer.entry(layer).or_default() += 1;
     }
 
     let rows = images.iter().map(|image| {
         let mut row = super::images::image_summary(image, image.names.clone(), image.digests.clone());
         row.containers = containers_per_image.get(image.id.as_str()).copied().unwrap_or_default();
         // Shared size is all or nothing: an image counts as shared only if other images use all its layers.
-        let is_shared = image.layers.iter().all(|layer| uses_per_layer[layer.as_str()] > 1);
+        let is_shared = image.layers.iter().all(|layer| images_per_layer[layer.as_str()] > 1);
         row.shared_size = if is_shared { saturating_i64(image.size) } else { 0 };
         row
     });
