@@ -88,6 +88,8 @@ pub(super) fn resolve_namespace_modes(
         mode => return Err(invalid("UTS", mode)),
     };
     let network_of = match host.network_mode.as_str() {
+        // As with Docker, this overrides every mode.
+        _ if request.config.network_disabled => None,
         mode if mode.starts_with(CONTAINER_PREFIX) => Some(container_id(mode).ok_or_else(|| invalid("network", mode))?),
         _ => None,
     };
