@@ -323,7 +323,7 @@ impl<'a> Decider<'a> {
         // A label that only one host has may be given to another.
         let is_named = required.constraints.iter().any(|text| {
             text.split_once("==")
-                .is_some_and(|(key, _)| matches!(key.trim(), "node.id" | "node.hostname"))
+                .is_some_and(|(key, _)| matches!(key.trim().to_ascii_lowercase().as_str(), "node.id" | "node.hostname"))
         });
         let stays_on_only_host = eligible.hosts.len() == 1 && (is_named || required.has_volume);
         if hosts.is_empty() || stays_on_only_host {

@@ -320,6 +320,7 @@ impl World {
                     "overlap" => service["deploy"]["labels"] = json!({ "berth.overlap": "true" }),
                     "stateless" => service["deploy"]["labels"] = json!({ "berth.stateless": "true" }),
                     "port" => service["ports"] = json!(["80:80"]),
+                    "capitals" => service["deploy"]["placement"] = json!({ "constraints": ["Node.Hostname==c"] }),
                     "secret" => service["secrets"] = json!(["key"]),
                     _ => service["deploy"]["placement"] = json!({ "constraints": [format!("node.hostname{key}")] }),
                 }
