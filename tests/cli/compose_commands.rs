@@ -75,3 +75,67 @@ fn supports_commands_used_by_ci_scripts() {
     fixture.assert_cleaned_up();
     fixture.teardown();
 }
+
+#[test]
+fn a_failed_post_start_runs_again_at_the_next_up() {
+    let fixture = ComposeFixture::new();
+    fixture.write_project_file(
+        "compose.yaml",
+        "services: {web: {image: app, command: sleep 1000, stop_signal: KILL, \
+         post_start: [{command: [sh, -c, 'echo -n x >> /runs; grep xxx /runs']}]}}",
+    );
+    for _ in 0..2 {
+        let up = fixture.compose(&["up", "-d"]);
+        up.assert_fails("stopped, since its hook has failed: post_start");
+        assert_eq!(fixture.list_containers()[0]["State"], "exited");
+    }
+
+    for _ in 0..2 {
+        fixture.compose(&["up", "-d"]).ok();
+        assert_eq!(fixture.compose(&["exec", "-T", "web", "cat", "/runs"]).ok(), "xxx");
+    }
+    fixture.compose(&["down"]).ok();
+    fixture.teardown();
+}
+
+/// Its `postgres` is a script, which ends at once if the volume lacks its mark.
+const DATABASE: &str = r##"
+volumes: {data: {}}
+configs: {server: {content: "#!/bin/sh\ntest -e /data/rows || exec echo empty\nexec sleep 1000\n"}}
+services:
+  db:
+    image: app
+    command: /postgres
+    stop_signal: KILL
+    configs: [{source: server, target: /postgres, mode: 0o555}]
+    volumes: ["data:/data", "./conf:/conf:ro,z,rprivate", {type: tmpfs, target: /cache}]
+"##;
+
+#[test]
+fn run_starts_a_database_only_on_data_that_no_replica_has() {
+    let fixture = ComposeFixture::new();
+    fixture.write_project_file("compose.yaml", DATABASE);
+    std::fs::create_dir(fixture.scratch.join("shop/conf")).unwrap();
+    let compose = |args: &str| fixture.compose(&args.split(' ').collect::<Vec<_>>());
+    compose("run --rm -T db touch /data/rows").ok();
+    compose("up -d").ok();
+
+    compose("run -d db").assert_fails("db runs already, and two databases would corrupt shop_data");
+    assert_eq!(compose("run --rm -T db ls /data").ok(), "rows");
+    assert_eq!(compose("run --rm -T -v other:/data/ db").ok(), "empty");
+    for target in ["/conf", "/cache"] {
+        let listing = compose(&format!("run --rm -T -v shop_data:{target}:ro db ls {target}"));
+        assert_eq!(listing.ok(), "rows");
+    }
+
+    fixture.write_project_file(
+        "compose.yaml",
+        &DATABASE
+            .replace("  db:", "  pg:")
+            .replace("d: /postgres", "d: /postgres -F"),
+    );
+    compose("up -d").assert_fails("service db still writes shop_data");
+    compose("up -d --remove-orphans").ok();
+    compose("down -v").ok();
+    fixture.teardown();
+}

@@ -212,32 +212,13 @@ impl Mounts {
             .volumes
             .push((mount.clone(), selinux_label.map(ToOwned::to_owned)));
 
-        // A plain mount has only the options that a `Binds` entry implies.
-        let implied_bind_options = BindOptions {
-            create_mountpoint: true,
-            ..BindOptions::default()
-        };
-        let is_plain = match mount.kind.as_str() {
-            "bind" => mount.bind_options.as_ref() == Some(&implied_bind_options),
-            "volume" => mount
-                .volume_options
-                .as_ref()
-                .is_none_or(|options| *options == VolumeOptions::default()),
-            _ => false,
-        };
-
-        if !is_plain || (mount.source.is_empty() && mount.read_only) {
-            // A `Mounts` entry has no field for `selinux_label`, so the label is not applied.
-            self.mounts.push(mount);
-        } else if mount.source.is_empty() {
+        let is_bare_volume = mount.kind == "volume" && !mount.read_only && !has_volume_options(&mount);
+        if let Some(entry) = binds_entry(&mount, selinux_label) {
+            self.binds.push(entry);
+        } else if mount.source.is_empty() && is_bare_volume {
             self.anonymous.insert(mount.target, Empty);
         } else {
-            let mode = if mount.read_only { "ro" } else { "rw" };
-            let selinux_label = selinux_label
-                .map(|selinux_label| format!(",{selinux_label}"))
-                .unwrap_or_default();
-            self.binds
-                .push(format!("{}:{}:{mode}{selinux_label}", mount.source, mount.target));
+            self.mounts.push(mount);
         }
     }
 
@@ -374,6 +355,53 @@ impl Mounts {
             self.declared.files.push(mount);
         }
         Ok(())
+    }
+}
+
+/// The source, target and read-only flag of `SOURCE:TARGET[:MODE]`.
+pub(crate) fn split_bind(text: &str) -> Option<(&str, &str, bool)> {
+    let (source, rest) = text.split_once(':')?;
+    let (target, mode) = rest.split_once(':').unwrap_or((rest, ""));
+    Some((source, target, mode.split(',').any(|flag| flag == "ro")))
+}
+
+fn has_volume_options(mount: &Mount) -> bool {
+    let options = mount.volume_options.as_ref();
+    options.is_some_and(|options| *options != VolumeOptions::default())
+}
+
+/// A mount as an entry of `Binds`, the only form that has an SELinux label. `None` if it has an option that this form
+/// lacks. Without a label, any option gives `None`, since another form would change the hash of existing containers.
+pub(crate) fn binds_entry(mount: &Mount, selinux_label: Option<&str>) -> Option<String> {
+    let option = match mount.kind.as_str() {
+        "bind" => {
+            let options = mount.bind_options.as_ref()?;
+            let expressible = BindOptions {
+                propagation: options.propagation.clone(),
+                create_mountpoint: true,
+                ..BindOptions::default()
+            };
+            (*options == expressible).then_some(options.propagation.as_str())?
+        }
+        "volume" if mount.source.is_empty() => return None,
+        "volume" if !has_volume_options(mount) => "",
+        "volume" => {
+            let expressible = VolumeOptions {
+                no_copy: true,
+                ..VolumeOptions::default()
+            };
+            (mount.volume_options == Some(expressible)).then_some("nocopy")?
+        }
+        _ => return None,
+    };
+
+    let mode = if mount.read_only { "ro" } else { "rw" };
+    let entry = format!("{}:{}:{mode}", mount.source, mount.target);
+    match (selinux_label, option) {
+        (None, "") => Some(entry),
+        (None, _) => None,
+        (Some(label), "") => Some(format!("{entry},{label}")),
+        (Some(label), option) => Some(format!("{entry},{label},{option}")),
     }
 }
 

@@ -1,6 +1,7 @@
 //! Represents a Compose operation as a plan: a list of Engine API calls and the dependencies between them.
 
 mod container;
+mod databases;
 mod engine_state;
 mod existing;
 pub(crate) mod leftovers;

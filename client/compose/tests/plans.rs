@@ -7,8 +7,8 @@ use std::path::Path;
 
 use berth_compose::stack::StackStatus;
 use berth_compose::{
-    ContainerAction, DownOptions, EngineCall, ExistingResources, LoadEnvironment, LoadOptions, Plan, Project,
-    RecreatePolicy, UpOptions, replica_number, service_name_of,
+    ContainerAction, DownOptions, EngineCall, ExistingResources, LoadEnvironment, LoadOptions, OneOffOptions, Plan,
+    Project, RecreatePolicy, UpOptions, names, replica_number, service_name_of,
 };
 use berth_wire::docker::{ContainerSummary, MountPoint, NetworkResource, VolumeResource};
 use berth_wire::labels::NEIGHBOURS_LABEL;
@@ -545,14 +545,19 @@ fn renamed_service_never_runs_beside_its_orphan() {
     let (status, tasks) = (StackStatus::default(), &engine.resources.containers);
     assert!(
         configured
-            .check_stack_renames(&status, tasks, &UpOptions::default())
+            .check_stack_renames(&status, tasks, &engine.resources, &UpOptions::default())
             .is_err()
     );
     "shop-db".clone_into(&mut engine.container("shop-db-1").image);
     let (renamed, mut options) = (load_project(file("build: .", "/data").leak()), UpOptions::default());
     for removes in [false, true] {
         options.remove_orphans = removes;
-        let as_stack = renamed.check_stack_renames(&StackStatus::default(), &engine.resources.containers, &options);
+        let as_stack = renamed.check_stack_renames(
+            &StackStatus::default(),
+            &engine.resources.containers,
+            &engine.resources,
+            &options,
+        );
         assert_eq!(as_stack.is_ok(), removes);
     }
     let plan = renamed.plan_up(&engine.resources, &options).unwrap();
@@ -564,8 +569,126 @@ fn renamed_service_never_runs_beside_its_orphan() {
         let labels = &engine.container("shop-db-1").labels;
         let db = serde_json::json!({ "name": "shop_db", "labels": labels, "is_stopped": is_stopped });
         let status: StackStatus = serde_json::from_value(serde_json::json!({ "services": [db] })).unwrap();
-        let result = renamed.check_stack_renames(&status, &engine.resources.containers, &UpOptions::default());
+        let result = renamed.check_stack_renames(
+            &status,
+            &engine.resources.containers,
+            &engine.resources,
+            &UpOptions::default(),
+        );
         assert_eq!(result.is_err(), is_stopped);
+    }
+}
+
+/// An engine whose service `db` runs `command` on the host `a`, with the volume `shop_data` at `/data`.
+fn engine_with_writer(image: &str, command: &str) -> FakeEngine {
+    let mut engine = engine_after_up("services: {db: {image: db}}");
+    let db = engine.container("shop-db-1");
+    (db.image, db.command) = (image.to_owned(), format!("docker-entrypoint.sh {command}"));
+    db.labels.insert(names::HOST_LABEL.to_owned(), "a".to_owned());
+    let mount = serde_json::json!({ "Type": "volume", "Name": "shop_data", "Destination": "/data", "RW": true });
+    db.mounts.push(serde_json::from_value(mount).expect("a mount"));
+
+    for (image, program) in [
+        ("postgres", "postgres"),
+        ("postgis", "postgres"),
+        ("shop-pg", "postgres"),
+        ("mariadb", "mariadbd"),
+        ("redis", "redis-server"),
+        ("app", "serve"),
+    ] {
+        let config = serde_json::json!({ "Entrypoint": ["/bin/docker-entrypoint.sh"], "Cmd": [program] });
+        let configs = &mut engine.resources.image_configs;
+        configs.insert(image.to_owned(), serde_json::from_value(config).expect("a config"));
+    }
+    engine
+}
+
+fn project_with_writer(name: &str, keys: &str) -> Project {
+    let text = format!("services: {{{name}: {{{keys}, volumes: ['data:/data']}}}}\nvolumes: {{data: {{}}}}");
+    load_project(text.leak())
+}
+
+#[test]
+fn renamed_database_is_recognized_with_another_image_or_command() {
+    let on = |host: &str| {
+        format!(
+            "image: postgis, environment: ['constraint:node=={host}'], \
+             deploy: {{placement: {{constraints: [node.hostname=={host}]}}}}"
+        )
+    };
+    for (image, command, keys, fails) in [
+        ("postgres:16", "postgres", "image: postgis", true),
+        ("postgres:16", "postgres", "build: .", true),
+        ("postgres:16", "postgres", "image: postgres, command: -c fsync=on", true),
+        ("postgres:16", "-c fsync=on", "image: postgis", true),
+        ("mysql:8", "mysqld", "image: mariadb", true),
+        ("postgres:16", "postgres", on("a").as_str(), true),
+        ("postgres:16", "postgres", on("b").as_str(), false),
+        ("postgres:16", "postgres", "image: redis", false),
+        ("postgres:16", "postgres", "image: app", false),
+        (
+            "postgres:16",
+            "postgres",
+            "image: postgis, command: psql postgres",
+            false,
+        ),
+        ("postgres:16", "postgres", "image: postgis, entrypoint: backup", false),
+        ("postgres:16", "postgres", "image: postgis, command: -D /data/b", false),
+        (
+            "postgres:16",
+            "postgres",
+            "image: postgis, environment: [PGDATA=/data/b]",
+            false,
+        ),
+        ("postgres:16", "pg_receivewal -U postgres", "image: postgis", false),
+        ("app", "serve", "image: app, command: work", false),
+    ] {
+        let existing = engine_with_writer(image, command).resources;
+        let (project, options) = (project_with_writer("pg", keys), UpOptions::default());
+        let plain = project.plan_up(&existing, &options).map(drop);
+        let stack = project.check_stack_renames(&StackStatus::default(), &existing.containers, &existing, &options);
+        for result in [plain, stack] {
+            let error = result.err().map(|error| error.to_string());
+            let is_refused = error.as_ref().map(|text| text.contains("db still writes shop_data"));
+            assert_eq!(is_refused, fails.then_some(true), "{command}, {keys}: {error:?}");
+        }
+    }
+}
+
+#[test]
+fn run_refuses_only_a_second_database_on_a_replicas_data() {
+    for (command, keys, change, fails) in [
+        ("postgres", "image: postgres", "", true),
+        ("postgres", "image: postgres, environment: [PGDATA=/data/a]", "", true),
+        ("-c fsync=on", "image: postgres, command: -c fsync=off", "", true),
+        ("postgres", "image: postgres", "command", false),
+        ("postgres", "image: postgres", "entrypoint", false),
+        ("postgres", "image: postgres", "directory", false),
+        ("postgres", "image: postgres", "volume", false),
+        ("postgres", "image: postgres", "stopped", false),
+        ("postgres", "image: postgres, command: sh", "", false),
+        ("sh", "image: postgres, command: sh", "", false),
+        ("serve", "image: app", "", false),
+    ] {
+        let mut existing = engine_with_writer("postgres", command).resources;
+        let mut project = project_with_writer("db", keys);
+        let mut options = OneOffOptions {
+            service: "db".to_owned(),
+            ..OneOffOptions::default()
+        };
+        match change {
+            "command" => options.command = vec!["postgres".to_owned(), "--version".to_owned()],
+            "entrypoint" => options.entrypoint = Some(vec!["sh".to_owned()]),
+            "directory" => options.env = vec!["PGDATA=/data/b".to_owned()],
+            "volume" => options.volumes = vec!["other:/data/".to_owned()],
+            "stopped" => "exited".clone_into(&mut existing.containers[0].state),
+            _ => {}
+        }
+
+        project.services.get_mut("db").unwrap().give_way_to(&options.volumes);
+        let (_, request) = project.build_one_off_request(&existing, options.clone()).unwrap();
+        let result = project.services["db"].check_second_writer(&options, &request, &existing, &[]);
+        assert_eq!(result.is_err(), fails, "{keys}, {change}: {result:?}");
     }
 }
 

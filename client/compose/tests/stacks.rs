@@ -7,7 +7,9 @@ use std::path::Path;
 use berth_compose::stack::{
     DeployAction, ProjectKind, Rollout, StackPlan, StackStatus, Target, is_task, removal_order,
 };
-use berth_compose::{DownOptions, ExistingResources, LoadEnvironment, LoadOptions, Plan, Project, UpOptions, names};
+use berth_compose::{
+    DownOptions, EngineCall, ExistingResources, LoadEnvironment, LoadOptions, Plan, Project, UpOptions, names,
+};
 use berth_wire::docker::{ContainerSummary, Empty, ImageInspect, NetworkResource, VolumeResource};
 use berth_wire::message::Message;
 use serde_json::{Value, json};
@@ -350,6 +352,39 @@ fn with_volume(volume: Value) -> ExistingResources {
 fn stack_warnings(project: &Project, existing: &ExistingResources) -> String {
     let plan = project.plan_stack(&status(&[]), existing, &BTreeMap::new(), &UpOptions::default());
     Message::join(plan.expect("a plan").networks.warnings, "").into_text()
+}
+
+#[test]
+fn up_says_that_it_does_not_await_a_scheduled_job() {
+    for (labels, condition, warns) in [
+        ("{berth.cron: '@daily'}", "service_completed_successfully", true),
+        ("{berth.cron: '@daily'}", "service_started", false),
+        ("{}", "service_completed_successfully", false),
+    ] {
+        let project = project(&format!(
+            "job: {{image: app, labels: {labels}}}, \
+             web: {{image: app, depends_on: {{job: {{condition: {condition}}}}}}}"
+        ));
+        let warnings = stack_warnings(&project, &ExistingResources::default());
+        assert_eq!(warnings.contains("web.depends_on.job: up neither"), warns, "{warnings}");
+    }
+}
+
+#[test]
+fn a_mount_keeps_its_selinux_label_beside_another_option() {
+    let project = web_with("volumes: ['/srv/a:/a:ro,z,rslave', 'data:/b:nocopy,Z']");
+    let plan = project.plan_up(&ExistingResources::default(), &UpOptions::default());
+    let binds = plan.unwrap().steps.into_iter().find_map(|step| {
+        let EngineCall::CreateContainer { request, .. } = step.call else {
+            return None;
+        };
+        request.host_config.binds
+    });
+    assert_eq!(binds.unwrap(), ["/srv/a:/a:ro,z,rslave", "shop_data:/b:rw,Z,nocopy"]);
+
+    let labels = &specs(&project, &status(&[]))["web"]["TaskTemplate"]["ContainerSpec"]["Labels"];
+    let options = labels[berth_wire::labels::OPTIONS_LABEL].as_str().unwrap();
+    assert!(options.contains(r#""Binds":["/srv/a:/a:ro,z,rslave"]"#), "{options}");
 }
 
 #[test]

@@ -16,7 +16,7 @@ use berth_wire::docker::{CreateRequest, CreateResponse, DetachKeys, Mount};
 use berth_wire::forecast::ForecastRequest;
 use berth_wire::maps::CollectMap as _;
 use berth_wire::message;
-use berth_wire::message::{Advised, Remedy, shell_word};
+use berth_wire::message::{Advised, shell_word};
 use serde::Deserialize as _;
 use serde_json::json;
 
@@ -77,8 +77,15 @@ pub(super) async fn run(client: &EngineClient, project: &Project, args: &Compose
     let state = &one_off.state;
 
     one_off.choose_version(project, service, &mut options);
-    one_off.warn_of_second_writer(service);
-    let (name, mut request) = project.build_one_off_request(&state.plain, options)?;
+    if let Some(deployed) = &mut options.deployed {
+        deployed.give_way_to(&volumes);
+    }
+    let (name, mut request) = project.build_one_off_request(&state.plain, options.clone())?;
+    let tasks = state.stack.current_containers(&state.tasks);
+    if let Some(warning) = service.check_second_writer(&options, &request, &state.plain, &tasks)? {
+        print_diagnostic(message!("warning: {}", warning));
+    }
+
     if state.stack.exists() {
         // A link needs a container of that name. A stack's services have the links' aliases instead.
         for settings in request.networking_config.endpoints_config.values_mut().flatten() {
@@ -180,13 +187,17 @@ impl<'a> OneOff<'a> {
             if volumes.is_empty() {
                 return Ok(project);
             }
+            if let Some(service) = project.services.get_mut(name) {
+                service.give_way_to(volumes);
+            }
             return binds::for_one_off(client, &project, &self.state, self.is_stack, name, volumes).await;
         }
 
-        if self.has_cluster_files()
-            && let Some(service) = project.services.get_mut(name)
-        {
-            self.files = files::take_from_checkout(service);
+        if let Some(service) = project.services.get_mut(name) {
+            service.give_way_to(volumes);
+            if self.has_cluster_files() {
+                self.files = files::take_from_checkout(service);
+            }
         }
         let project = binds::for_one_off(client, &project, &self.state, self.is_stack, name, volumes).await?;
         let resources = project.plan_for_one_off(&self.state.plain, name, self.is_stack)?;
@@ -323,25 +334,6 @@ impl<'a> OneOff<'a> {
             print_diagnostic(format!(
                 "note: this runs {name} from your checkout, which differs from the release in: {differences}. For the \
                  release's version, add --no-build"
-            ));
-        }
-    }
-
-    /// Without a command, a database would start a second time on the files of its replica.
-    fn warn_of_second_writer(&self, service: &Service) {
-        let mut tasks = self.state.containers();
-        tasks.retain(is_task);
-        let replica = running_container(&tasks, &service.name, None).ok();
-        let mut mounts = replica.into_iter().flat_map(|replica| &replica.mounts);
-        if let Some(mount) = mounts.find(|mount| mount.kind == "volume" && mount.rw)
-            && self.args.command().is_empty()
-            && self.args.entrypoint.is_none()
-        {
-            let name = shell_word(&service.name);
-            let path = &mount.destination;
-            print_diagnostic(message!(
-                "warning: {name} runs already, and two databases would corrupt {path}. To enter it instead: {}",
-                Remedy::new("compose exec").args([&service.name, "sh"])
             ));
         }
     }

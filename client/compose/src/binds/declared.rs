@@ -9,6 +9,7 @@ use berth_wire::host_paths::holds_files;
 use super::{BindPlanner, Checkout};
 use crate::definitions::ConfigOrSecretSource;
 use crate::fields::parse_bool;
+use crate::mounts::split_bind;
 use crate::paths::{clean_path, is_written, overlaps, relative_path};
 use crate::service::Service;
 use crate::tree::{Node, Value};
@@ -73,13 +74,6 @@ impl Bind {
     pub(super) fn may_hold_data(&self) -> bool {
         self.is_writable() || self.was(BindUse::Written)
     }
-}
-
-/// The source, target and read-only flag of `SOURCE:TARGET[:MODE]`.
-pub(super) fn split_bind(text: &str) -> Option<(&str, &str, bool)> {
-    let (source, rest) = text.split_once(':')?;
-    let (target, mode) = rest.split_once(':').unwrap_or((rest, ""));
-    Some((source, target, mode.split(',').any(|flag| flag == "ro")))
 }
 
 impl BindPlanner<'_> {

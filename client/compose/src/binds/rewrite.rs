@@ -7,10 +7,10 @@ use berth_wire::binds::PathKind;
 use berth_wire::docker::Mount;
 use berth_wire::maps::CollectMap as _;
 
-use super::declared::{Bind, Origin, split_bind};
+use super::declared::{Bind, Origin};
 use super::verdict::Verdict;
 use super::{CopyRequest, Decided, Decider};
-use crate::mounts::{BindPin, BindReport, DecidedBinds};
+use crate::mounts::{BindPin, BindReport, DecidedBinds, split_bind};
 use crate::names::HOST_LABEL;
 use crate::paths::clean_path;
 use crate::project::Project;

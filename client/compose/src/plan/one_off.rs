@@ -1,16 +1,21 @@
 //! `compose run`: a one-off container of a service.
 
 use std::collections::BTreeMap;
+use std::path::Path;
 
 use berth_wire::docker::service::TaskTemplate;
-use berth_wire::docker::{CreateRequest, Mount, RestartPolicy, Words};
+use berth_wire::docker::{ContainerSummary, CreateRequest, Mount, RestartPolicy, Words};
+use berth_wire::message;
+use berth_wire::message::{Message, Remedy, shell_word};
 use berth_wire::ports::Ports;
 
-use super::engine_state::container_name_of;
+use super::databases::{Database, chooses_directory, common_source};
+use super::engine_state::{container_name_of, is_one_off, is_running, service_name_of};
 use super::{EngineCall, ExistingResources, Plan};
 use crate::definitions::ConfigOrSecretSource;
 use crate::error::{ComposeError, Result};
 use crate::names;
+use crate::paths::clean_path;
 use crate::project::Project;
 use crate::service::Service;
 
@@ -75,6 +80,12 @@ impl DeployedVersion {
         Self { template }
     }
 
+    /// Like [`Service::give_way_to`].
+    pub fn give_way_to(&mut self, volumes: &[String]) {
+        let mounts = &mut self.template.container_spec.mounts;
+        mounts.retain(|mount| !is_replaced(&mount.target, volumes));
+    }
+
     fn copy_at(&self, target: &str) -> Option<&Mount> {
         let mut mounts = self.template.container_spec.mounts.iter();
         mounts.find(|mount| mount.is_image() && mount.target == target)
@@ -109,6 +120,74 @@ impl Service {
         let external = files.filter(|file| file.definition.source == ConfigOrSecretSource::External);
         external.map(|file| file.target.as_str())
     }
+
+    /// Drops its mounts at the targets of `volumes`, which are those of `run --volume`.
+    pub fn give_way_to(&mut self, volumes: &[String]) {
+        let stays = |target: &str| !is_replaced(target, volumes);
+        self.mounts.volumes.retain(|(mount, _)| stays(&mount.target));
+        self.mounts.files.retain(|file| stays(&file.target));
+        self.uploads.retain(|file| stays(&file.path));
+
+        self.host.tmpfs.retain(|target, _| stays(target));
+        if let Some(binds) = &mut self.host.binds {
+            binds.retain(|bind| stays(target_of(bind)));
+        }
+        if let Some(mounts) = &mut self.host.mounts {
+            mounts.retain(|mount| stays(&mount.target));
+        }
+    }
+
+    /// Checks a one-off container that would run the service's own command on the data of a replica. Returns a warning
+    /// if that is one of the `tasks`, and its program is unknown.
+    ///
+    /// # Errors
+    /// If both would be the same database.
+    pub fn check_second_writer(
+        &self,
+        options: &OneOffOptions,
+        request: &CreateRequest,
+        existing: &ExistingResources,
+        tasks: &[ContainerSummary],
+    ) -> Result<Option<Message>> {
+        if !options.command.is_empty() || options.entrypoint.is_some() || chooses_directory(&options.env) {
+            return Ok(None);
+        }
+
+        let is_replica = |one: &&ContainerSummary| service_name_of(one) == self.name && !is_one_off(one);
+        let containers = tasks.iter().chain(&existing.containers);
+        let mut replicas = containers.filter(is_replica).filter(|one| is_running(one));
+        let shared = replicas.find_map(|one| Some((one, common_source(&request.host_config, one)?)));
+        let Some((replica, source)) = shared else {
+            return Ok(None);
+        };
+
+        let name = shell_word(&self.name);
+        let message = message!(
+            "{name} runs already, and two databases would corrupt {source}. To enter it instead: {}",
+            Remedy::new("compose exec").args([&self.name, "sh"])
+        );
+        let database = Database::of_config(&request.config, &self.image, existing.image_configs.get(&self.image));
+        if database.is_some() && database == Database::of_container(replica) {
+            return Err(ComposeError::Usage(message));
+        }
+
+        // A bind mostly has an app's code.
+        let is_volume = !source.starts_with('/');
+        let is_task = tasks.iter().any(|task| task.id == replica.id);
+        Ok((is_task && is_volume).then_some(message))
+    }
+}
+
+/// The target of `[SOURCE:]TARGET[:MODE]`.
+fn target_of(volume: &str) -> &str {
+    volume.split(':').nth(1).unwrap_or(volume)
+}
+
+fn is_replaced(target: &str, volumes: &[String]) -> bool {
+    let target = clean_path(Path::new(target));
+    volumes
+        .iter()
+        .any(|volume| clean_path(Path::new(target_of(volume))) == target)
 }
 
 impl Project {

@@ -3,11 +3,12 @@
 use std::collections::BTreeMap;
 
 use berth_wire::docker::ContainerSummary;
-use berth_wire::host_paths::holds_files;
 use berth_wire::message;
 
-use super::engine_state::{is_one_off, service_name_of};
+use super::databases::{Database, base_name, chooses_directory, common_source};
+use super::engine_state::{ExistingResources, is_one_off, service_name_of};
 use crate::error::{ComposeError, Result};
+use crate::names::HOST_LABEL;
 use crate::project::Project;
 use crate::remedies;
 use crate::service::Service;
@@ -20,12 +21,14 @@ pub(crate) fn allows_overlap(labels: &BTreeMap<String, String>) -> bool {
 }
 
 impl Project {
-    /// Refuses to create `service` beside an orphan among `containers`, unless `labels` allow that.
+    /// Refuses to create `service` beside an orphan among `containers` that writes its data and `is_alike`, unless
+    /// `labels` allow that.
     pub(crate) fn check_rename<'a>(
         &self,
         service: &Service,
         labels: &BTreeMap<String, String>,
         containers: impl Iterator<Item = &'a ContainerSummary>,
+        is_alike: &dyn Fn(&ContainerSummary) -> bool,
     ) -> Result<()> {
         if service.scale == 0 || allows_overlap(labels) {
             return Ok(());
@@ -33,8 +36,8 @@ impl Project {
         for container in containers.filter(|one| !is_one_off(one)) {
             let (old, new) = (service_name_of(container), &service.name);
             if !self.defines(old)
-                && self.may_run_same_program(service, container)
-                && let Some(source) = common_source(service, container)
+                && is_alike(container)
+                && let Some(source) = common_source(&service.host, container)
             {
                 return Err(ComposeError::Usage(message!(
                     "service {old} still writes {source}, and no file defines it. Two databases would corrupt the \
@@ -47,9 +50,9 @@ impl Project {
         Ok(())
     }
 
-    fn may_run_same_program(&self, service: &Service, container: &ContainerSummary) -> bool {
+    pub(crate) fn may_run_same_program(&self, service: &Service, container: &ContainerSummary) -> bool {
         // A generated name changes with the service's, and a list has the image's ID once its tag has moved.
-        let was_built = base_name(&container.image).is_some_and(|name| name.starts_with(&self.name));
+        let was_built = base_name(&container.image).starts_with(&self.name);
         let is_comparable = was_built || service.config.cmd.is_some();
         let is_unknown =
             !self.has_explicit_image_name(service) && is_comparable || container.image == container.image_id;
@@ -65,22 +68,28 @@ impl Project {
     }
 }
 
-/// An image's name without registry, path, tag and digest.
-fn base_name(image: &str) -> Option<&str> {
-    image.rsplit('/').next()?.split([':', '@']).next()
-}
+impl Service {
+    /// Whether it would run the same kind of database as `container`, on its host, whatever their images and options.
+    /// `constraints` choose its hosts, in the form of a plain container's.
+    pub(crate) fn runs_database_of(
+        &self,
+        container: &ContainerSummary,
+        existing: &ExistingResources,
+        constraints: &[String],
+    ) -> bool {
+        // The members of a replicated database have the same volume or path, each on its own host.
+        let may_be_elsewhere = container
+            .labels
+            .get(HOST_LABEL)
+            .is_some_and(|host| !constraints.is_empty() && !constraints.contains(&format!("constraint:node=={host}")));
+        let mounts = self.host.mounts.iter().flatten();
+        let mut options = mounts.filter_map(|mount| mount.volume_options.as_ref());
+        let has_subpath = options.any(|options| !options.subpath.is_empty());
+        if may_be_elsewhere || has_subpath || chooses_directory(&self.config.env) {
+            return false;
+        }
 
-/// A volume or host path that both write at the same target.
-fn common_source<'a>(service: &Service, container: &'a ContainerSummary) -> Option<&'a String> {
-    container.mounts.iter().filter(|old| old.rw).find_map(|old| {
-        let source = match old.kind.as_str() {
-            "volume" => &old.name,
-            "bind" if holds_files(&old.source) => &old.source,
-            _ => return None,
-        };
-        let mut mounts = service.mounts.volumes.iter();
-        mounts
-            .any(|(new, _)| !new.read_only && new.source == *source && new.target == old.destination)
-            .then_some(source)
-    })
+        let database = Database::of_config(&self.config, &self.image, existing.image_configs.get(&self.image));
+        database.is_some() && database == Database::of_container(container)
+    }
 }

@@ -124,7 +124,11 @@ impl Project {
             // A service without containers may be an orphan's new name, and would then write its data too.
             if !options.remove_orphans && existing.service_containers(&name).is_empty() {
                 let running = existing.containers.iter().filter(|container| is_running(container));
-                self.check_rename(service, &service.config.labels, running)?;
+                let mut constraints = service.config.env.clone();
+                constraints.retain(|line| line.starts_with("constraint:"));
+                self.check_rename(service, &service.config.labels, running, &|old| {
+                    self.may_run_same_program(service, old) || service.runs_database_of(old, existing, &constraints)
+                })?;
             }
             planner.plan_service(service);
         }

@@ -49,6 +49,8 @@ impl<'a> Deployment<'a> {
             return Err(fields.location.error(message));
         }
 
+        warn_of_awaited_schedules(project, service, warnings);
+
         let mut labels = fields.take_string_map("labels")?;
         labels.extend(service.routes.labels.clone());
         labels.extend(service.job.0.clone());
@@ -137,6 +139,21 @@ pub(super) fn has_health_check(own: Option<&HealthConfig>, image: &ImageConfig) 
     checks
         .find_map(|check| check.test.first())
         .is_some_and(|kind| kind != "NONE")
+}
+
+/// A deploy never runs a scheduled job, and cannot wait until its time comes.
+fn warn_of_awaited_schedules(project: &Project, service: &Service, warnings: &Warnings) {
+    for (name, dependency) in &service.depends_on {
+        let is_scheduled = project.services.get(name).is_some_and(|job| job.job.has_schedule());
+        if is_scheduled && dependency.condition == Condition::Completed {
+            let message = format!(
+                "services.{}.depends_on.{name}: up neither runs nor awaits a scheduled job. Await a copy of it \
+                 without berth.cron",
+                service.name
+            );
+            warnings.add(&service.location, &message);
+        }
+    }
 }
 
 fn mode_of(project: &Project, service: &Service, stored: Option<&StackService>) -> Mode {

@@ -104,8 +104,8 @@ impl Project {
         ))
     }
 
-    /// Checks the new services whose rename the cluster cannot recognize: their images are named after them, or they
-    /// mount files whose sources change with each edit or checkout.
+    /// Checks the new services whose rename the cluster cannot recognize: their images are named after them, they
+    /// mount files whose sources change with each edit or checkout, or they are databases with a new image or command.
     ///
     /// # Errors
     /// If one would write the data of an orphan among `tasks`.
@@ -113,6 +113,7 @@ impl Project {
         &self,
         status: &StackStatus,
         tasks: &[ContainerSummary],
+        existing: &ExistingResources,
         options: &UpOptions,
     ) -> Result<()> {
         let selected = self.with_dependencies(&options.services, options.no_deps)?;
@@ -121,18 +122,23 @@ impl Project {
             .filter(|name| !options.remove_orphans && status.service(name).is_none());
         for service in new.filter_map(|name| self.services.get(name)) {
             let deployment = Deployment::read(self, service, None, &Warnings::default())?;
+            if deployment.is_stateless() || deployment.mode.is_job {
+                continue;
+            }
+
             let mut mounts = service.mounts.volumes.iter().map(|(mount, _)| mount);
             let has_files = mounts.any(|mount| mount.is_image() || (mount.kind == "bind" && mount.read_only));
-            if (has_files || !self.has_explicit_image_name(service))
-                && !deployment.is_stateless()
-                && !deployment.mode.is_job
-            {
-                // A stopped service writes again after `start`.
-                let writers = tasks.iter().filter(|task| {
-                    is_running(task) || status.service(service_name_of(task)).is_some_and(|old| old.is_stopped)
-                });
-                self.check_rename(service, &deployment.labels, writers)?;
-            }
+            let escapes_cluster = has_files || !self.has_explicit_image_name(service);
+            let constraints = crate::released::classic_constraints(&deployment.placement.constraints, &[]);
+
+            // A stopped service writes again after `start`.
+            let writers = tasks.iter().filter(|task| {
+                is_running(task) || status.service(service_name_of(task)).is_some_and(|old| old.is_stopped)
+            });
+            self.check_rename(service, &deployment.labels, writers, &|old| {
+                (escapes_cluster && self.may_run_same_program(service, old))
+                    || service.runs_database_of(old, existing, &constraints)
+            })?;
         }
         Ok(())
     }

@@ -13,6 +13,7 @@ use super::deploy::Deployment;
 use super::networks::has_host_address;
 use crate::definitions::Volume;
 use crate::error::{ComposeError, Result};
+use crate::mounts::binds_entry;
 use crate::names;
 use crate::paths::{clean_path, overlaps};
 use crate::project::Project;
@@ -161,11 +162,8 @@ pub(super) fn mounts(project: &Project, deployment: &Deployment<'_>, image: &Ima
     let service = deployment.service;
     let (mut mounts, mut binds) = (Vec::new(), Vec::new());
     for (mount, label) in &service.mounts.volumes {
-        let mode = if mount.read_only { "ro" } else { "rw" };
-        let bind = label
-            .as_ref()
-            .map(|label| format!("{}:{}:{mode},{label}", mount.source, mount.target));
-        match bind.filter(|bind| mount.kind == "bind" && service.host.binds.iter().flatten().any(|own| own == bind)) {
+        let is_labelled_bind = mount.kind == "bind" && label.is_some();
+        match binds_entry(mount, label.as_deref()).filter(|_| is_labelled_bind) {
             Some(bind) => binds.push(bind),
             None => mounts.push(mount.clone()),
         }

@@ -156,7 +156,7 @@ impl<'a> Request<'a> {
                 "service {name}: {TIMEOUT_LABEL} needs a newer berth on every host"
             )));
         }
-        project.check_stack_renames(&state.stack, &state.tasks, options)?;
+        project.check_stack_renames(&state.stack, &state.tasks, &state.plain, options)?;
 
         let proposal = Proposal::new(project, state, &specs, options, pending);
         let mut forecast_request = proposal.request();
