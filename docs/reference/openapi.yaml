@@ -2560,6 +2560,10 @@ components:
                     remaining: {type: integer}
                     obstacles: {$ref: '#/components/schemas/Obstacles'}
               image_source: {type: string, description: The only host with the image while another fetches it.}
+              missing_architectures:
+                type: array
+                items: {type: string}
+                description: The architectures for which it has no image, among the hosts that its constraints allow.
     Obstacles:
       type: array
       description: All that must change for a slot to get a host. Empty if waiting is enough.

@@ -124,6 +124,9 @@ pub struct ServiceForecast {
     pub losses: Vec<HostLoss>,
     /// The only host with its image, while another is still fetching it; otherwise empty.
     pub image_source: String,
+    /// The architectures for which it has no image, among the hosts that its constraints allow.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub missing_architectures: BTreeSet<String>,
 }
 
 /// How a service runs.

@@ -206,6 +206,7 @@ impl Row<'_> {
         if !source.is_empty() && host_count > 1 {
             notes.push(format!("needs {source} until a second host has fetched its image"));
         }
+        notes.extend(self.architecture_note());
         if let Some(declared) = self.declared
             && self.service.workload == Workload::Containers
             && self.service.losses.is_empty()
@@ -214,6 +215,22 @@ impl Row<'_> {
             notes.extend(self.failover_notes(declared));
         }
         notes
+    }
+
+    /// Why the service stays away from the hosts with another processor.
+    fn architecture_note(&self) -> Option<String> {
+        let missing = Vec::from_iter(self.service.missing_architectures.iter().map(String::as_str));
+        if missing.is_empty() {
+            return None;
+        }
+
+        let hosts = listed(&missing, " or ");
+        let is_built = self.declared.is_some_and(|declared| declared.build.is_some());
+        Some(if is_built {
+            format!("not on {hosts} hosts: a build is for one architecture; use a registry's multi-platform image")
+        } else {
+            format!("not on {hosts} hosts: its image is for another architecture")
+        })
     }
 
     /// What a plain container leaves behind on a lost host.
@@ -328,6 +345,17 @@ mod tests {
             alone[0].ends_with("on b") && alone[1].contains("only host"),
             "{alone:?}"
         );
+    }
+
+    #[test]
+    fn a_missing_architecture_is_named() {
+        let mut web = service("web", &["a"], &[]);
+        web["missing_architectures"] = json!(["arm64"]);
+        let expected = [
+            "  web  1/1  on a",
+            "       not on arm64 hosts: its image is for another architecture",
+        ];
+        assert_eq!(render(2, &json!({}), &[web]), expected);
     }
 
     #[test]

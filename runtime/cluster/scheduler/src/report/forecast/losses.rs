@@ -17,6 +17,7 @@ use crate::model::{Image, State, Stored};
 use crate::report::docker::{active_hosts, no_host_message};
 use crate::scheduler::SlotOutcome;
 use crate::scheduler::simulation::{NEXT_RUN, Reaction, Simulation};
+use crate::services::constraints::meets_constraints;
 use crate::services::jobs::cron_of;
 use crate::services::{Revision, Service};
 
@@ -156,6 +157,7 @@ impl<'a> Entry<'a> {
                 spec: service.current.spec.json(),
                 image: revision.map(|revision| revision.image.id.clone()).unwrap_or_default(),
                 desired: slots.len(),
+                missing_architectures: missing_architectures(state, service),
                 ..ServiceForecast::default()
             },
             service: Some(service),
@@ -309,6 +311,20 @@ impl<'a> Entry<'a> {
         }
         (remaining, all_obstacles)
     }
+}
+
+/// The architectures of the hosts that the service could use, if only it had an image for them.
+fn missing_architectures(state: &State, service: &Service) -> BTreeSet<String> {
+    let Some(revision) = state.services.revision(&service.current.revision) else {
+        return BTreeSet::new();
+    };
+
+    active_hosts(state)
+        .filter(|host| meets_constraints(state, service, host))
+        .filter_map(|host| state.hosts.get(host)?.facts.get("architecture"))
+        .filter(|architecture| revision.image_for(Some(architecture)).is_none())
+        .cloned()
+        .collect()
 }
 
 /// Why a global service has no host, or none besides `lost`.

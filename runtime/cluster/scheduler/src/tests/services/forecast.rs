@@ -277,6 +277,28 @@ fn nothing_starts_without_a_majority_or_the_image() {
 }
 
 #[test]
+fn an_architecture_is_missing_only_where_the_constraints_allow_a_host() {
+    let mut shop = Shop::without_containers();
+    for (host, name) in [("a", "amd64"), ("b", "amd64"), ("c", "arm64")] {
+        shop.0.cluster.set_host_document(host, |host| {
+            host.facts.extend([("architecture".to_owned(), name.to_owned())])
+        });
+    }
+    let mut steps = [
+        shop.step("free", |spec| spec.settings.replicas = Some(3)),
+        shop.step("tied", |spec| constrain(spec, "node.hostname==a")),
+    ];
+    for (image, _) in steps.iter_mut().flat_map(|step| &mut step.deploy.image) {
+        image.architecture = "amd64".to_owned();
+    }
+
+    let services = shop.forecast(&steps).services;
+    assert_eq!(services[0].hosts, ["a", "b", "a"]);
+    assert_eq!(services[0].missing_architectures, ["arm64".to_owned()].into());
+    assert_eq!(services[1].missing_architectures, BTreeSet::new());
+}
+
+#[test]
 fn plain_containers_stop_as_forecast() {
     let mut shop = Shop::new();
     for name in ["db", "free", "once"] {
