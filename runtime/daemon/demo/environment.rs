@@ -25,6 +25,24 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(40);
 /// Poll interval while waiting for a condition.
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
+/// The demo's files, and the 1 GiB that an engine keeps free of images.
+const NEEDED_BYTES: u64 = 2 << 30;
+
+/// Where the demo's directory goes: into `TMPDIR`, or else into `/tmp` if it fits. Debian 13 keeps that in half of the
+/// memory, which is too little on a small server.
+fn parent_directory() -> PathBuf {
+    let has_space = |path: &Path| {
+        rustix::fs::statvfs(path).is_ok_and(|disk| disk.f_bavail.saturating_mul(disk.f_frsize) >= NEEDED_BYTES)
+    };
+
+    let (usual, on_disk) = (std::env::temp_dir(), PathBuf::from("/var/tmp"));
+    let is_chosen = std::env::var_os("TMPDIR").is_some();
+    if is_chosen || has_space(&usual) || !has_space(&on_disk) {
+        return usual;
+    }
+    on_disk
+}
+
 /// Unique names for the demo's host resources, to avoid conflicts with other engines.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(super) struct ResourceNames {
@@ -110,7 +128,7 @@ impl DemoEnvironment {
     /// Starts the cleanup process (janitor), which also creates the demo directory.
     pub(super) fn create(ttl: u64) -> anyhow::Result<Self> {
         let id = std::process::id();
-        let directory = std::env::temp_dir().join(format!("berth-demo-{id}"));
+        let directory = parent_directory().join(format!("berth-demo-{id}"));
         let directory = std::path::absolute(directory)?;
         let routes = fs::read_to_string("/proc/net/route").unwrap_or_default();
         let names = ResourceNames {
