@@ -72,6 +72,15 @@ make_image() {
     tar -C rootfs -cf app.tar .
 }
 
+# soon COMMAND...: retries for five minutes, however long an attempt takes.
+soon() {
+    deadline=$(($(date +%s) + 300))
+    until "$@"; do
+        [ "$(date +%s)" -lt "$deadline" ] || return 1
+        sleep 1
+    done
+}
+
 finish() {
     if [ "$failed" -gt 0 ]; then
         echo "$failed failed"

@@ -34,15 +34,6 @@ start_peer() {
         --cgroup-parent berth-$1 --data-dir /var/lib/berth-$1 --run-dir /run/berth-$1 --socket /run/berth-$1/berth.sock"
 }
 
-# soon COMMAND...: retries for five minutes, however long an attempt takes.
-soon() {
-    deadline=$(($(date +%s) + 300))
-    until "$@"; do
-        [ "$(date +%s)" -lt "$deadline" ] || return 1
-        sleep 1
-    done
-}
-
 # Containers are named after their network and host: block-a, shop-b. Each is inspected once per boot, because a
 # command of berth takes seconds under emulation.
 inspect() {

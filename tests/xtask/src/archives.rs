@@ -8,6 +8,7 @@ use std::process::Command;
 use anyhow::Context;
 use serde_json::json;
 
+use crate::architecture::{ARM64_SYSROOT, Architecture};
 use crate::cargo;
 use crate::package::{VERSION, capture_stdout, git, run_checked};
 
@@ -23,8 +24,8 @@ const SYSTEMD_FILES: [(&str, &str); 5] = [
 /// The UID and GID (`nobody`) that the store runs as in the image.
 const IMAGE_USER_ID: &str = "65534:65534";
 
-fn artifact_name() -> String {
-    format!("berth-{VERSION}-{}", std::env::consts::ARCH)
+fn artifact_name(architecture: Architecture) -> String {
+    format!("berth-{VERSION}-{}", architecture.kernel_name())
 }
 
 pub(crate) fn tar_create_command(from: &Path, to: &Path) -> Command {
@@ -43,11 +44,9 @@ fn ensure_parent_dir(path: PathBuf) -> anyhow::Result<PathBuf> {
 }
 
 /// Builds the tarball from `usr` and `etc` in `files`, adding the systemd units and an install script.
-pub(crate) fn build_tarball(files: &Path, out_dir: &Path) -> anyhow::Result<()> {
-    let (staging, xtask_dir) = (
-        out_dir.join(artifact_name()),
-        cargo::repository_root().join("tests/xtask"),
-    );
+pub(crate) fn build_tarball(files: &Path, out_dir: &Path, architecture: Architecture) -> anyhow::Result<()> {
+    let name = artifact_name(architecture);
+    let (staging, xtask_dir) = (out_dir.join(&name), cargo::repository_root().join("tests/xtask"));
     fs::create_dir_all(&staging)?;
     let (script, license) = (xtask_dir.join("install.sh"), cargo::repository_root().join("LICENSE"));
     run_checked(Command::new("cp").arg("-a").args([
@@ -62,21 +61,23 @@ pub(crate) fn build_tarball(files: &Path, out_dir: &Path) -> anyhow::Result<()> 
         let text = text.replace("/usr/bin/berth", "/usr/local/bin/berth");
         fs::write(ensure_parent_dir(staging.join("usr/lib").join(to))?, text)?;
     }
-    let archive = out_dir.join(format!("{}.tar.gz", artifact_name()));
-    run_checked(tar_create_command(out_dir, &archive).args(["--owner=0", "--group=0", &artifact_name()]))?;
+    let archive = out_dir.join(format!("{name}.tar.gz"));
+    run_checked(tar_create_command(out_dir, &archive).args(["--owner=0", "--group=0", &name]))?;
     fs::remove_dir_all(staging)?;
     Ok(())
 }
 
-/// Builds the `berth/store` image for `docker load`, containing the binary and this system's C library.
-pub(crate) fn build_store_image(binary: &Path, notices: &Path, out_dir: &Path) -> anyhow::Result<()> {
+/// Builds the `berth/store` image for `docker load`, containing the binary and Debian's C library.
+pub(crate) fn build_store_image(
+    binary: &Path,
+    notices: &Path,
+    out_dir: &Path,
+    architecture: Architecture,
+) -> anyhow::Result<()> {
     let staging = out_dir.join("image");
     let (root, layer) = (staging.join("root"), staging.join("layer.tar"));
     fs::copy(binary, ensure_parent_dir(root.join("usr/bin/berth"))?)?;
-    let libraries = capture_stdout(Command::new("ldd").arg(binary))?;
-    for library in libraries.split_whitespace().filter_map(|word| word.strip_prefix('/')) {
-        fs::copy(Path::new("/").join(library), ensure_parent_dir(root.join(library))?)?;
-    }
+    copy_libraries(binary, &root, architecture)?;
     for (from, to) in [
         (&*cargo::repository_root().join("LICENSE"), "berth/LICENSE"),
         (notices, "berth/THIRD-PARTY"),
@@ -98,7 +99,7 @@ pub(crate) fn build_store_image(binary: &Path, notices: &Path, out_dir: &Path) -
     run_checked(append.arg("-rf").arg(&layer).args(["./tmp", "./var/lib/berth"]))?;
     let sum = capture_stdout(Command::new("sha256sum").arg(&layer))?;
     let config = json!({
-        "architecture": capture_stdout(Command::new("dpkg").arg("--print-architecture"))?.trim(),
+        "architecture": architecture.debian_name()?,
         "os": "linux",
         "created": git(&["log", "-1", "--format=%cI"])?,
         "config": {
@@ -115,8 +116,25 @@ pub(crate) fn build_store_image(binary: &Path, notices: &Path, out_dir: &Path) -
     let manifest = json!([{ "Config": "config.json", "RepoTags": tags, "Layers": ["layer.tar"] }]);
     fs::write(staging.join("config.json"), config.to_string())?;
     fs::write(staging.join("manifest.json"), manifest.to_string())?;
-    let image = out_dir.join(format!("{}-image.tar", artifact_name()));
+    let image = out_dir.join(format!("{}-image.tar", artifact_name(architecture)));
     run_checked(tar_create_command(&staging, &image).args(["manifest.json", "config.json", "layer.tar"]))?;
     fs::remove_dir_all(staging)?;
+    Ok(())
+}
+
+/// Copies the loader and the libraries that `binary` needs to their paths below `root`.
+fn copy_libraries(binary: &Path, root: &Path, architecture: Architecture) -> anyhow::Result<()> {
+    // This is how `ldd` asks the loader. The emulator must pass the variable on, and not obey it.
+    let (sysroot, variable, value) = match architecture {
+        Architecture::Native => ("/", "LD_TRACE_LOADED_OBJECTS", "1"),
+        Architecture::CrossArm64 => (ARM64_SYSROOT, "QEMU_SET_ENV", "LD_TRACE_LOADED_OBJECTS=1"),
+    };
+
+    let libraries = capture_stdout(architecture.command(binary).env(variable, value))?;
+    for library in libraries.split_whitespace().filter_map(|word| word.strip_prefix('/')) {
+        let from = Path::new(sysroot).join(library);
+        fs::copy(&from, ensure_parent_dir(root.join(library))?)
+            .with_context(|| format!("cannot copy {}", from.display()))?;
+    }
     Ok(())
 }

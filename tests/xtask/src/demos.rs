@@ -6,6 +6,7 @@ use std::process::{Command, Stdio};
 
 use anyhow::{bail, ensure};
 
+use crate::architecture::Architecture;
 use crate::directories::Scratch;
 use crate::package::{self, ReleaseArtifacts};
 use crate::suite::sandbox;
@@ -30,7 +31,7 @@ pub(crate) fn run(arguments: &[String]) -> anyhow::Result<()> {
 }
 
 fn from_package() -> anyhow::Result<()> {
-    run_demos(ReleaseArtifacts::given_or_built()?.unpacked.path())
+    run_demos(ReleaseArtifacts::given_or_built(Architecture::Native)?.unpacked.path())
 }
 
 fn from_cargo(flags: &[String]) -> anyhow::Result<()> {

@@ -6,6 +6,7 @@ use std::time::Instant;
 
 use anyhow::{bail, ensure};
 
+use crate::architecture::Architecture;
 use crate::directories::{self, Scratch};
 use crate::package::{ReleaseArtifacts, run_checked};
 use crate::suite::sandbox;
@@ -78,7 +79,10 @@ pub(crate) fn run(arguments: &[String]) -> anyhow::Result<()> {
     }
     let is_selected =
         |name: &str, kind: &[&str]| names.contains(&name) || !kind.iter().any(|other| names.contains(other));
-    let artifacts = prepare.is_empty().then(ReleaseArtifacts::given_or_built).transpose()?;
+    let artifacts = prepare
+        .is_empty()
+        .then(|| ReleaseArtifacts::given_or_built(Architecture::Native))
+        .transpose()?;
     let tools = servers::unpack_packages(packages::VM_TEST_PACKAGES, &directories::cache("tools")?)?;
     sandbox::with_server_packages_mounted(&[tools], || {
         let mut runs = Vec::new();
@@ -107,7 +111,7 @@ struct Run {
     disk: PathBuf,
 }
 
-fn script(name: &str) -> PathBuf {
+pub(crate) fn script(name: &str) -> PathBuf {
     cargo::repository_root().join("tests/hosts").join(name)
 }
 
@@ -146,7 +150,7 @@ fn run_all(runs: &[Run], artifacts: &ReleaseArtifacts) -> anyhow::Result<()> {
 }
 
 /// Runs one case and returns its name if it fails.
-fn run_case(name: String, command: &mut Command) -> anyhow::Result<Option<String>> {
+pub(crate) fn run_case(name: String, command: &mut Command) -> anyhow::Result<Option<String>> {
     println!("\n== {name}");
     let started = Instant::now();
     let status = command.status()?;
@@ -155,7 +159,7 @@ fn run_case(name: String, command: &mut Command) -> anyhow::Result<Option<String
 }
 
 /// Builds the command that boots a VM and runs `case_scripts`; the caller appends their input files.
-fn vm_boot_command(disk: &Path, case_scripts: &[&str]) -> Command {
+pub(crate) fn vm_boot_command(disk: &Path, case_scripts: &[&str]) -> Command {
     let mut boot = Command::new(script("run.sh"));
     boot.args(["-t", CASE_TIMEOUT_SECS]);
     let cases = script("cases");

@@ -1,12 +1,15 @@
-//! Development tasks: `cargo xtask check|test|ci|bench|peers|package|macos|release|demos|hosts|doc`.
+//! Development tasks: `cargo xtask check|test|ci|fuzz|bench|peers|package|macos|release|demos|hosts|arm|doc`.
 #![forbid(unsafe_code)]
 #![allow(clippy::print_stdout, clippy::print_stderr)]
 
+mod architecture;
 mod archives;
+mod arm;
 mod baselines;
 mod cargo;
 mod demos;
 mod directories;
+mod fuzz;
 mod hosts;
 mod macos;
 mod notices;
@@ -16,6 +19,7 @@ mod portable;
 mod release;
 mod servers;
 mod suite;
+mod toolchain;
 
 use std::env;
 use std::path::PathBuf;
@@ -23,6 +27,7 @@ use std::process::{Command, ExitCode};
 
 use anyhow::Context as _;
 
+use crate::architecture::Architecture;
 use crate::package::ReleaseArtifacts;
 use crate::suite::TestSelection;
 
@@ -39,13 +44,15 @@ commands:
   test [NAME..] [--except NAME..]
                 select tests by parts of their full names, such as swarm, berth-store or docker_api::exec
   ci            test --all, plus the dependency rules where cargo-deny is installed
+  fuzz [NAME..] run each fuzz target for ten minutes, or for BERTH_FUZZ_SECONDS; needs cargo-fuzz
   bench [ARGS]  benchmark Berth against the newest packaged etcd, crun, runc, docker and proxies, and print the ratios
   peers         unpack the benchmark baselines without installing, and print the directory: BERTH_PEERS for berth-bench
-  package [PROFILE]
+  package [--arm64] [PROFILE]
                 build this commit for glibc 2.28, with cargo's profile dist unless another one is named: a Debian package,
                 a plain archive, and an image that runs a store
-  release       package an unmodified commit that the changelog describes, check the binary, build the client for
-                macOS, and write SHA256SUMS
+  release [--arm64]
+                package an unmodified commit that the changelog describes, check the binary, and write SHA256SUMS;
+                without --arm64, also build the client for macOS
   macos [PROFILE]
                 build only the archive of the client for Apple silicon
   demos [package | cargo [FLAG..]]
@@ -53,10 +60,12 @@ commands:
   hosts [--prepare] [NAME..]
                 boot stock Debian hosts in QEMU and test the packages and berth machine; NAME is a release or a case;
                 --prepare only builds the disks
+  arm [demo | isolation | mixed]
+                test the packages for arm64 on an emulated host, alone and in a cluster with this machine
   doc           build the API documentation of every crate
 
 With BERTH_PACKAGES=DIR, bench, demos and hosts use the packages in DIR instead of building them, and test runs
-their binary wherever it needs no hook.";
+their binary wherever it needs no hook. BERTH_ARM64_PACKAGES=DIR does the same for arm.";
 
 fn main() -> ExitCode {
     let mut arguments = env::args().skip(1);
@@ -68,19 +77,17 @@ fn main() -> ExitCode {
         "ci" => test(&TestSelection::All).and_then(|()| run_cargo_deny()),
         "bench" => bench(&rest),
         "peers" => baselines::ensure_unpacked().map(|dir| println!("{}", dir.display())),
-        "package" => package::build(rest.first().map_or(package::PROFILE, String::as_str)).map(|artifacts| {
-            for file in artifacts.files() {
-                println!("{}", file.display());
-            }
-        }),
+        "package" => build_packages(&rest),
         "macos" => macos::build_archive(
             rest.first().map_or(package::PROFILE, String::as_str),
-            &package::output_dir(),
+            &package::output_dir(Architecture::Native),
         )
         .map(|archive| println!("{}", archive.display())),
-        "release" => release::run(),
+        "release" => release::run(Architecture::from_arguments(&rest).0),
         "demos" => demos::run(&rest),
         "hosts" => hosts::run(&rest),
+        "arm" => arm::run(&rest),
+        "fuzz" => fuzz::run(&rest),
         "doc" => build_docs(),
         _ => {
             eprintln!("{USAGE}");
@@ -114,6 +121,15 @@ fn test(selection: &TestSelection) -> anyhow::Result<()> {
     suite::run(selection)
 }
 
+fn build_packages(arguments: &[String]) -> anyhow::Result<()> {
+    let (architecture, others) = Architecture::from_arguments(arguments);
+    let artifacts = package::build(others.first().unwrap_or(&package::PROFILE), architecture)?;
+    for file in artifacts.files() {
+        println!("{}", file.display());
+    }
+    Ok(())
+}
+
 fn run_cargo_deny() -> anyhow::Result<()> {
     let is_installed = Command::new("cargo-deny")
         .arg("--version")
@@ -132,7 +148,7 @@ fn bench(arguments: &[String]) -> anyhow::Result<()> {
     packages::install(&[packages::BENCHMARK_PACKAGES, packages::PACKAGING_PACKAGES].concat())?;
     let artifacts = env::var_os(PROGRAM_ENV)
         .is_none()
-        .then(ReleaseArtifacts::given_or_built)
+        .then(|| ReleaseArtifacts::given_or_built(Architecture::Native))
         .transpose()?;
     // Either shares the crates of the build that it is likely to measure.
     let mut command = Command::new(match artifacts {

@@ -7,6 +7,7 @@ use std::{env, fs};
 
 use anyhow::{Context, bail, ensure};
 
+use crate::architecture::Architecture;
 use crate::directories::Scratch;
 use crate::{archives, cargo, notices, packages, portable};
 
@@ -15,9 +16,6 @@ pub(crate) const VERSION: &str = env!("CARGO_PKG_VERSION");
 
 /// Cargo's profile for what is released, tested on stock hosts and measured.
 pub(crate) const PROFILE: &str = "dist";
-
-/// The environment variable that names a directory of packages to use instead of building them.
-const PACKAGES_ENV: &str = "BERTH_PACKAGES";
 
 /// The prefix of the environment variables that only test builds may read.
 const TEST_HOOK_PREFIX: &str = "BERTH_TEST_";
@@ -33,18 +31,22 @@ pub(crate) struct ReleaseArtifacts {
 }
 
 impl ReleaseArtifacts {
-    /// The artifacts in `BERTH_PACKAGES`, or else those of the working tree.
-    pub(crate) fn given_or_built() -> anyhow::Result<Self> {
-        Self::given()?.map_or_else(|| build(PROFILE), Ok)
+    /// The artifacts that the environment names, or else those of the working tree.
+    pub(crate) fn given_or_built(architecture: Architecture) -> anyhow::Result<Self> {
+        Self::given(architecture)?.map_or_else(|| build(PROFILE, architecture), Ok)
     }
 
-    /// The artifacts in `BERTH_PACKAGES`, if it is set.
-    pub(crate) fn given() -> anyhow::Result<Option<Self>> {
-        let open = |dir| Self::open(&PathBuf::from(dir)).context(PACKAGES_ENV);
-        env::var_os(PACKAGES_ENV).map(open).transpose()
+    /// The artifacts in the directory `BERTH_PACKAGES` or `BERTH_ARM64_PACKAGES`, if that is set.
+    pub(crate) fn given(architecture: Architecture) -> anyhow::Result<Option<Self>> {
+        let variable = match architecture {
+            Architecture::Native => "BERTH_PACKAGES",
+            Architecture::CrossArm64 => "BERTH_ARM64_PACKAGES",
+        };
+        let open = |dir| Self::open(&PathBuf::from(dir), architecture).context(variable);
+        env::var_os(variable).map(open).transpose()
     }
 
-    fn open(dir: &Path) -> anyhow::Result<Self> {
+    fn open(dir: &Path, architecture: Architecture) -> anyhow::Result<Self> {
         let artifacts = Self {
             package: find_only_file(dir, ".deb")?,
             archive: find_only_file(dir, ".tar.gz")?,
@@ -57,13 +59,18 @@ impl ReleaseArtifacts {
                 .arg(&artifacts.package)
                 .arg(artifacts.unpacked.path()),
         )?;
-        let version = capture_stdout(Command::new(artifacts.binary()).arg("--version"))?;
+        let version = capture_stdout(architecture.command(&artifacts.binary()).arg("--version"))?;
         print!("\n== {}: {version}", dir.display());
         Ok(artifacts)
     }
 
     pub(crate) fn files(&self) -> [&Path; 3] {
         [&self.package, &self.archive, &self.image]
+    }
+
+    /// The Debian package.
+    pub(crate) fn package(&self) -> &Path {
+        &self.package
     }
 
     /// The Debian package's binary, which exists until `self` is dropped.
@@ -93,18 +100,26 @@ fn find_only_file(dir: &Path, suffix: &str) -> anyhow::Result<PathBuf> {
     }
 }
 
-pub(crate) fn output_dir() -> PathBuf {
-    cargo::repository_root().join("target/package")
+pub(crate) fn output_dir(architecture: Architecture) -> PathBuf {
+    cargo::repository_root().join(match architecture {
+        Architecture::Native => "target/package",
+        Architecture::CrossArm64 => "target/package-arm64",
+    })
 }
 
 /// Builds berth with the given cargo profile, and all release artifacts from it.
-pub(crate) fn build(profile: &str) -> anyhow::Result<ReleaseArtifacts> {
+pub(crate) fn build(profile: &str, architecture: Architecture) -> anyhow::Result<ReleaseArtifacts> {
     packages::install(packages::PACKAGING_PACKAGES)?;
-    let (binary, messages) = portable::build(profile)?;
+    if architecture == Architecture::CrossArm64 {
+        packages::install(packages::CROSS_PACKAGING_PACKAGES)?;
+    }
+    let (binary, messages) = portable::build(profile, architecture)?;
     check_no_test_hooks(&binary)?;
-    let out_dir = output_dir();
+
     // Clear the output directory, including packages of other versions.
+    let out_dir = output_dir(architecture);
     drop(fs::remove_dir_all(&out_dir));
+
     let source = out_dir.join("berth");
     copy(
         &cargo::repository_root().join("tests/xtask/debian"),
@@ -112,22 +127,25 @@ pub(crate) fn build(profile: &str) -> anyhow::Result<ReleaseArtifacts> {
     )?;
     fs::create_dir_all(source.join("usr/bin"))?;
     fs::copy(&binary, source.join("usr/bin/berth"))?;
-    run_checked(Command::new(&binary).arg("__manual").arg(&source))?;
+    run_checked(architecture.command(&binary).arg("__manual").arg(&source))?;
     copy_manual(&source.join("usr/share/doc/berth"))?;
     let notices = source.join("usr/share/doc/berth/THIRD-PARTY");
     fs::write(&notices, notices::render(&messages)?)?;
-    archives::build_tarball(&source, &out_dir)?;
-    archives::build_store_image(&binary, &notices, &out_dir)?;
+
+    archives::build_tarball(&source, &out_dir, architecture)?;
+    archives::build_store_image(&binary, &notices, &out_dir, architecture)?;
+
     fs::write(source.join("debian/changelog"), generate_debian_changelog()?)?;
     // Stripping it again would make the package's binary differ from the archive's.
     run_checked(
         Command::new("debian/rules")
             .arg("binary")
             .env("DEB_BUILD_OPTIONS", "nostrip")
+            .env("DEB_HOST_ARCH", architecture.debian_name()?)
             .current_dir(&source),
     )?;
     fs::remove_dir_all(&source)?;
-    ReleaseArtifacts::open(&out_dir)
+    ReleaseArtifacts::open(&out_dir, architecture)
 }
 
 /// Fails if the binary contains the name of a test hook.

@@ -152,6 +152,33 @@ pub(crate) const BENCHMARK_SERVERS: &[Package] = &[package("nginx", "/usr/sbin/n
 /// Packages required by `cargo xtask package`.
 pub(crate) const PACKAGING_PACKAGES: &[Package] = &[PIP, package("binutils", "/usr/bin/readelf"), DEBHELPER];
 
+/// What runs a binary for arm64 here, to ask it for its manual, its libraries and its version.
+pub(crate) const CROSS_PACKAGING_PACKAGES: &[Package] = &[
+    package("libc6-arm64-cross", "/usr/aarch64-linux-gnu/lib/libc.so.6"),
+    package("qemu-user", "/usr/bin/qemu-aarch64"),
+];
+
+/// The C compilers for the isolation tests' probe program, in 64 and 32 bits.
+pub(crate) const ARM_COMPILERS: &[Package] = &[
+    package("gcc-aarch64-linux-gnu", "/usr/bin/aarch64-linux-gnu-gcc"),
+    package("gcc-arm-linux-gnueabihf", "/usr/bin/arm-linux-gnueabihf-gcc"),
+    package("libc6-dev-arm64-cross", "/usr/aarch64-linux-gnu/lib/libc.a"),
+    package("libc6-dev-armhf-cross", "/usr/arm-linux-gnueabihf/lib/libc.a"),
+];
+
+/// Packages required by `cargo xtask arm`. They are unpacked, since the static emulator would register itself for
+/// every foreign program of this machine.
+pub(crate) const ARM_VM_PACKAGES: &[Package] = &[
+    BUSYBOX,
+    CURL,
+    DOCKER,
+    IPROUTE2,
+    package("e2fsprogs", "/sbin/mke2fs"),
+    package("mmdebstrap", "/usr/bin/mmdebstrap"),
+    package("qemu-system-arm", "/usr/bin/qemu-system-aarch64"),
+    package("qemu-user-static", "/usr/bin/qemu-aarch64-static"),
+];
+
 /// Packages required by `cargo xtask demos`.
 pub(crate) const DEMO_PACKAGES: &[Package] = &[IPROUTE2];
 

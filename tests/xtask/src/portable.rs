@@ -1,25 +1,27 @@
 //! Builds a binary that runs on any Linux with glibc 2.28 or newer, using zig to link against that version's symbols.
 
-use std::env;
-use std::fs;
 use std::path::PathBuf;
 use std::process::Command;
 
 use anyhow::{Context, ensure};
 use serde_json::Value;
 
-use crate::package::{capture_stdout, run_checked};
-use crate::{cargo, directories};
+use crate::architecture::Architecture;
+use crate::package::capture_stdout;
+use crate::toolchain::{Target, Toolchain};
 
 /// The oldest supported glibc, as in Debian 10 and RHEL 8.
 const MIN_GLIBC: [u32; 2] = [2, 28];
 
-/// The pip packages that provide zig and `cargo zigbuild`.
-const ZIGBUILD_PIP_PACKAGES: [&str; 2] = ["ziglang==0.17.1", "cargo-zigbuild==0.24.1"];
+const ARM64: Target = Target {
+    triple: "aarch64-unknown-linux-gnu",
+    name: "arm64",
+    conda_version: "1.94",
+};
 
 /// Builds berth with the given cargo profile. Returns the binary and cargo's messages.
-pub(crate) fn build(profile: &str) -> anyhow::Result<(PathBuf, Vec<Value>)> {
-    let (binary, messages) = zigbuild(profile, &[])?;
+pub(crate) fn build(profile: &str, architecture: Architecture) -> anyhow::Result<(PathBuf, Vec<Value>)> {
+    let (binary, messages) = zigbuild(architecture, &["--profile", profile, "--package=berth"], &[])?;
     check_portability(&capture_stdout(
         Command::new("readelf")
             .args(["--wide", "--version-info", "--dynamic"])
@@ -31,53 +33,46 @@ pub(crate) fn build(profile: &str) -> anyhow::Result<(PathBuf, Vec<Value>)> {
 /// Builds only berth-bench. Berth's package is selected too, so that shared crates keep its features and are reused.
 /// A single build of both programs would add the benchmarks' features to berth.
 pub(crate) fn build_benchmarks(profile: &str) -> anyhow::Result<PathBuf> {
-    Ok(zigbuild(profile, &["--package", "berth-bench", "--bin", "berth-bench"])?.0)
-}
-
-fn zigbuild(profile: &str, selection: &[&str]) -> anyhow::Result<(PathBuf, Vec<Value>)> {
-    let tools = ensure_tools()?;
-    let target = format!(
-        "--target={}-unknown-linux-gnu.{}.{}",
-        env::consts::ARCH,
-        MIN_GLIBC[0],
-        MIN_GLIBC[1]
-    );
-    let mut arguments = vec![
-        "zigbuild",
-        "--locked",
+    let selection = [
         "--profile",
         profile,
-        &target,
-        "--package",
-        "berth",
+        "--package=berth",
+        "--package=berth-bench",
+        "--bin=berth-bench",
     ];
-    arguments.extend(selection);
-    let mut build = cargo::command_without_cargo_env(tools.join("bin/cargo-zigbuild").as_os_str());
-    build.args(&arguments).env("PYTHONPATH", tools);
-    let built = cargo::run_build_command(&arguments, build)?;
-    let program = built.iter().find_map(|message| message["executable"].as_str());
-    Ok((program.context("cargo built no program")?.into(), built))
+    Ok(zigbuild(Architecture::Native, &selection, &[])?.0)
 }
 
-/// Returns the directory of the build tools, installing them if they are missing.
-pub(crate) fn ensure_tools() -> anyhow::Result<PathBuf> {
-    let dir = directories::cache("zig")?;
-    let (stamp_file, required) = (dir.join("made-from"), ZIGBUILD_PIP_PACKAGES.join(" "));
-    if fs::read_to_string(&stamp_file).is_ok_and(|installed| installed == required) {
-        return Ok(dir);
-    }
-    println!("== installing {required}");
-    drop(fs::remove_dir_all(&dir));
-    run_checked(
-        Command::new("pip3")
-            // It installs into a directory of its own, so its warning about the system's packages does not apply.
-            .env("PIP_ROOT_USER_ACTION", "ignore")
-            .args(["install", "--quiet", "--target"])
-            .arg(&dir)
-            .args(ZIGBUILD_PIP_PACKAGES),
-    )?;
-    fs::write(stamp_file, required)?;
-    Ok(dir)
+/// Builds `tests/runtime` as a program that tests the installed Debian package.
+pub(crate) fn build_isolation_tests(architecture: Architecture) -> anyhow::Result<PathBuf> {
+    let selection = [
+        "--package=berth-harness",
+        "--features=isolation-tests",
+        "--bench=isolation",
+    ];
+    Ok(zigbuild(architecture, &selection, &[("CARGO_BIN_EXE_berth", "/usr/bin/berth")])?.0)
+}
+
+fn zigbuild(
+    architecture: Architecture,
+    selection: &[&str],
+    environment: &[(&str, &str)],
+) -> anyhow::Result<(PathBuf, Vec<Value>)> {
+    let toolchain = match architecture {
+        Architecture::Native => Toolchain::Own,
+        Architecture::CrossArm64 => {
+            Toolchain::find(&ARM64)?.with_context(|| format!("cannot build for arm64: {}", ARM64.advice()))?
+        }
+    };
+
+    let [major, minor] = MIN_GLIBC;
+    let target = format!(
+        "--target={}-unknown-linux-gnu.{major}.{minor}",
+        architecture.kernel_name()
+    );
+    let built = toolchain.run(&[&["zigbuild", "--locked", &target], selection].concat(), environment)?;
+    let program = built.iter().find_map(|message| message["executable"].as_str());
+    Ok((program.context("cargo built no program")?.into(), built))
 }
 
 /// Fails if the `readelf` output shows that the binary needs a newer glibc or any other library.

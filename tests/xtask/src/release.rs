@@ -1,11 +1,12 @@
 //! Builds the packages of a release, which must be traceable to one commit.
 
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::ensure;
 
+use crate::architecture::Architecture;
 use crate::package::{self, VERSION, capture_stdout, git};
 use crate::{cargo, macos};
 
@@ -13,18 +14,24 @@ use crate::{cargo, macos};
 const MIN_COMMIT_DIGITS: usize = 7;
 
 /// Builds the packages. Their checksums are written only if every check passes.
-pub(crate) fn run() -> anyhow::Result<()> {
+pub(crate) fn run(architecture: Architecture) -> anyhow::Result<()> {
     unmodified_commit()?;
     check_changelog(
         &fs::read_to_string(cargo::repository_root().join("CHANGELOG.md"))?,
         VERSION,
     )?;
-    let artifacts = package::build(package::PROFILE)?;
-    let client = macos::build_archive(package::PROFILE, &package::output_dir())?;
-    let reported = capture_stdout(Command::new(artifacts.binary()).arg("--version"))?;
+
+    let artifacts = package::build(package::PROFILE, architecture)?;
+    let dir = package::output_dir(architecture);
+    let mut files = artifacts.files().map(Path::to_path_buf).to_vec();
+    if architecture == Architecture::Native {
+        files.push(macos::build_archive(package::PROFILE, &dir)?);
+    }
+
+    let reported = capture_stdout(architecture.command(&artifacts.binary()).arg("--version"))?;
     // The tree may have changed during the build.
     check_version(&reported, VERSION, &unmodified_commit()?)?;
-    write_checksums(&[&artifacts.files()[..], &[&client]].concat())
+    write_checksums(&dir, &files)
 }
 
 fn unmodified_commit() -> anyhow::Result<String> {
@@ -53,10 +60,9 @@ fn check_version(reported: &str, version: &str, commit: &str) -> anyhow::Result<
     Ok(())
 }
 
-fn write_checksums(files: &[&Path]) -> anyhow::Result<()> {
-    let dir = package::output_dir();
+fn write_checksums(dir: &Path, files: &[PathBuf]) -> anyhow::Result<()> {
     let names = files.iter().filter_map(|file| file.file_name());
-    let sums = capture_stdout(Command::new("sha256sum").args(names).current_dir(&dir))?;
+    let sums = capture_stdout(Command::new("sha256sum").args(names).current_dir(dir))?;
     fs::write(dir.join("SHA256SUMS"), &sums)?;
     print!("\n== {}/SHA256SUMS\n{sums}", dir.display());
     Ok(())

@@ -19,6 +19,7 @@ use std::{env, fs, thread};
 
 use anyhow::{Context, anyhow, ensure};
 
+use crate::architecture::Architecture;
 use crate::package::ReleaseArtifacts;
 use crate::{packages, servers};
 use machine::ResourceSnapshot;
@@ -45,7 +46,7 @@ pub(crate) fn run(selection: &TestSelection) -> anyhow::Result<()> {
         (installer.join(), listed)
     });
     let servers = servers.map_err(|_| anyhow!("the installation panicked"))??;
-    let artifacts = ReleaseArtifacts::given()?;
+    let artifacts = ReleaseArtifacts::given(Architecture::Native)?;
     let (setup, mut tests) = selection.select(listed?)?;
     if crate::is_full_run() {
         catalog::optimize_simulator(&mut tests)?;
