@@ -10,6 +10,7 @@ mod reasons;
 mod retry;
 mod serving;
 mod site;
+mod upgrade;
 
 use std::process::Command;
 use std::time::{Duration, Instant};

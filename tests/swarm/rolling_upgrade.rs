@@ -70,7 +70,7 @@ const STORE: SocketAddr = SocketAddr::V4(SocketAddrV4::new(Ipv4Addr::LOCALHOST, 
 const WRITE_TIMEOUT: Duration = Duration::from_secs(3);
 
 #[derive(Clone, Copy, Debug, PartialEq)]
-enum Api {
+pub(crate) enum Api {
     V2,
     V3,
 }
@@ -118,7 +118,7 @@ impl Api {
 }
 
 /// A client that writes new keys through one host, also while that host restarts.
-struct Writer {
+pub(crate) struct Writer {
     api: Api,
     host_index: u8,
     netns: File,
@@ -126,7 +126,7 @@ struct Writer {
 }
 
 impl Writer {
-    fn new(hosts: &Hosts, host_index: u8, api: Api) -> Self {
+    pub(crate) fn new(hosts: &Hosts, host_index: u8, api: Api) -> Self {
         let open_netns = || File::open("/proc/thread-self/ns/net").unwrap();
         Self {
             api,
@@ -136,9 +136,9 @@ impl Writer {
         }
     }
 
-    fn write_until(&self, should_stop: &AtomicBool) {
+    pub(crate) fn write_until(&self, should_stop: &AtomicBool) {
         nix::sched::setns(&self.netns, nix::sched::CloneFlags::CLONE_NEWNET).unwrap();
-        let mut number = 0;
+        let mut number = self.count();
         until("the end of the upgrade", Duration::from_secs(900), || {
             for _ in 0..short_or_full(1, 10) {
                 number += 1;
@@ -158,7 +158,7 @@ impl Writer {
 }
 
 /// Stops the writers on drop, even if an assertion fails.
-struct StopOnDrop<'a>(&'a AtomicBool);
+pub(crate) struct StopOnDrop<'a>(pub(crate) &'a AtomicBool);
 
 impl Drop for StopOnDrop<'_> {
     fn drop(&mut self) {
@@ -167,7 +167,7 @@ impl Drop for StopOnDrop<'_> {
 }
 
 /// Waits until every writer has had more writes acknowledged.
-fn expect_progress(writers: &[Writer]) {
+pub(crate) fn expect_progress(writers: &[Writer]) {
     let counts: Vec<usize> = writers.iter().map(Writer::count).collect();
     for (writer, count) in writers.iter().zip(counts) {
         let what = format!("{:?} writes through host {}", writer.api, writer.host_index);
@@ -175,7 +175,7 @@ fn expect_progress(writers: &[Writer]) {
     }
 }
 
-fn assert_no_write_is_lost(hosts: &Hosts, writers: &[Writer]) {
+pub(crate) fn assert_no_write_is_lost(hosts: &Hosts, writers: &[Writer]) {
     for &Writer { api, host_index, .. } in writers {
         let stored = api.stored_keys(hosts, host_index);
         for writer in writers.iter().filter(|writer| writer.api == api) {

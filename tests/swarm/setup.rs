@@ -2,7 +2,8 @@
 //! network access.
 
 use crate::rolling_upgrade::{
-    BACKUPS_COMMIT, FIRST_CLUSTER_COMMIT, RELEASE_COMMIT, SERVICES_V1_COMMIT, STACKS_COMMIT, build_commit,
+    BACKUPS_COMMIT, DATA_MAP_COMMIT, FIRST_CLUSTER_COMMIT, RELEASE_COMMIT, SERVICES_V1_COMMIT, STACKS_COMMIT,
+    build_commit,
 };
 
 #[test]
@@ -14,6 +15,7 @@ fn older_versions_are_built() {
             SERVICES_V1_COMMIT,
             STACKS_COMMIT,
             BACKUPS_COMMIT,
+            DATA_MAP_COMMIT,
         ] {
             assert!(build_commit(commit).program().exists());
         }

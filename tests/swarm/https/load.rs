@@ -59,6 +59,11 @@ impl Load {
         load
     }
 
+    /// The number of requests that have been checked.
+    pub(super) fn checked_count(&self) -> usize {
+        self.checked
+    }
+
     fn outcomes_after(&self, count: usize) -> Vec<Outcome> {
         let parse = |line: &str| {
             let mut fields = line.strip_suffix('\n')?.splitn(3, ' ').map(str::to_owned);

@@ -138,10 +138,16 @@ impl Namespace {
 
     /// Like `resolve`, for a query that is not repeated.
     pub(crate) fn resolve_within(&self, name: &str, timeout: Duration) -> Vec<Ipv4Addr> {
+        self.try_resolve(name, timeout).unwrap_or_default()
+    }
+
+    /// Like `resolve_within`, but fails without a response, or if that has an error code. `UnexpectedEof` means that
+    /// `resolv.conf` has no server.
+    pub(crate) fn try_resolve(&self, name: &str, timeout: Duration) -> io::Result<Vec<Ipv4Addr>> {
         // The container may have exited.
-        let config = std::fs::read_to_string(format!("{}/root/etc/resolv.conf", self.process)).unwrap_or_default();
+        let config = std::fs::read_to_string(format!("{}/root/etc/resolv.conf", self.process))?;
         let Some(server) = config.lines().find_map(|line| line.strip_prefix("nameserver ")) else {
-            return Vec::new();
+            return Err(io::ErrorKind::UnexpectedEof.into());
         };
         let mut query = vec![0, 1, 1, 0, 0, 1, 0, 0, 0, 0, 0, 0];
         for label in name.split('.') {
@@ -151,16 +157,20 @@ impl Namespace {
         query.extend([0, 0, 1, 0, 1]);
         let (socket, mut response) = (self.udp_socket(), [0; 512]);
         socket.set_read_timeout(Some(timeout)).unwrap();
-        let _ = socket
-            .send_to(&query, (server, 53))
-            .and_then(|_| socket.recv(&mut response));
+        socket.send_to(&query, (server, 53))?;
+        socket.recv(&mut response)?;
+
+        let code = response[3] & 0x0f;
+        if code != 0 {
+            return Err(io::Error::other(format!("response code {code}")));
+        }
         // With a compressed name, an A record has 16 bytes.
         let records = response[query.len()..].chunks(16).take(response[7].into());
         let mut addresses: Vec<_> = records
             .map(|record| Ipv4Addr::new(record[12], record[13], record[14], record[15]))
             .collect();
         addresses.sort();
-        addresses
+        Ok(addresses)
     }
 
     /// The Ethernet frames on all interfaces while `work` runs.
