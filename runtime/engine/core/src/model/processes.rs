@@ -10,9 +10,6 @@ pub use format::PsFormatError;
 /// The unit of process times in `/proc` (`USER_HZ`).
 pub(crate) const TICKS_PER_SECOND: u64 = 100;
 
-/// The unit of the resident size in `/proc`.
-const PAGE_BYTES: u64 = 4096;
-
 /// Command lines are truncated to this many bytes.
 const MAX_COMMAND_LINE_BYTES: usize = 64 * 1024;
 
@@ -38,6 +35,7 @@ pub(crate) struct Process {
     pub(crate) started: u64,
     /// Virtual memory size in bytes.
     virtual_size: u64,
+    /// Resident memory size in bytes.
     resident: u64,
     uid: u32,
     gid: u32,
@@ -99,6 +97,10 @@ pub(crate) fn parse(stat: &str, status: &str, arguments: &[u8]) -> Option<Proces
     };
     let locked_size = status.lines().find_map(|line| line.strip_prefix("VmLck:"));
 
+    // `stat` counts pages, whose size depends on the kernel. A zombie has no such line.
+    let resident_size = status.lines().find_map(|line| line.strip_prefix("VmRSS:"));
+    let resident_kib = resident_size.and_then(|text| text.split_whitespace().next()?.parse::<u64>().ok());
+
     let arguments = &arguments[..arguments.len().min(MAX_COMMAND_LINE_BYTES)];
     let cmdline = String::from_utf8_lossy(arguments).replace('\0', " ");
     let command = match cmdline.trim_end() {
@@ -122,7 +124,7 @@ pub(crate) fn parse(stat: &str, status: &str, arguments: &[u8]) -> Option<Proces
         threads: unsigned(20)?,
         started: unsigned(22)?,
         virtual_size: unsigned(23)?,
-        resident: unsigned(24)?.saturating_mul(PAGE_BYTES),
+        resident: resident_kib.unwrap_or_default().saturating_mul(1024),
         uid: effective_id("Uid:")?,
         gid: effective_id("Gid:")?,
         locked: locked_size.is_some_and(|text| !text.trim_start().starts_with('0')),
@@ -182,7 +184,8 @@ pub(crate) mod tests {
 
     const SAMPLE_PROC_STAT: &str =
         "41 (a (b) c) S 7 41 41 34816 41 4194304 100 0 0 0 250 50 0 0 20 0 3 0 500 8192000 300 1";
-    const SAMPLE_PROC_STATUS: &str = "Name:\ta\nUid:\t1000\t1001\t0\t0\nGid:\t5\t6\t0\t0\nVmLck:\t       0 kB\n";
+    const SAMPLE_PROC_STATUS: &str =
+        "Name:\ta\nUid:\t1000\t1001\t0\t0\nGid:\t5\t6\t0\t0\nVmLck:\t       0 kB\nVmRSS:\t    1200 kB\n";
 
     pub(super) fn sample_process() -> Process {
         parse(SAMPLE_PROC_STAT, SAMPLE_PROC_STATUS, b"a\0-x\0y z\0").expect("a process")
@@ -201,6 +204,16 @@ pub(crate) mod tests {
         assert_eq!(process.format_stat_column(), "Ssl+");
         let none = parse(SAMPLE_PROC_STAT, SAMPLE_PROC_STATUS, b"").expect("a process");
         assert_eq!(none.command, "[a (b) c]");
+    }
+
+    #[test]
+    fn resident_size_does_not_depend_on_the_page_size() {
+        // The sample has 300 pages.
+        for (line, kib) in [("VmRSS:\t 1200 kB", 1200), ("VmRSS:\t 4800 kB", 4800), ("", 0)] {
+            let status = format!("Uid:\t0\t0\nGid:\t0\t0\n{line}");
+            let process = parse(SAMPLE_PROC_STAT, &status, b"").expect("a process");
+            assert_eq!(process.resident, kib * 1024, "{line}");
+        }
     }
 
     #[test]

@@ -280,7 +280,6 @@ fn format_start_time(process: &Process, host: &PsHostInfo) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::super::PAGE_BYTES;
     use super::super::tests::sample_process;
     use super::*;
 
@@ -289,7 +288,7 @@ mod tests {
             users: [(1001, "app".to_owned())].into(),
             booted: 1_700_000_000,
             now: 1_700_000_105,
-            memory: 300 * PAGE_BYTES * 4,
+            memory: 4 * 1200 * 1024,
         }
     }
 
