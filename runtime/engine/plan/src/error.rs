@@ -61,7 +61,7 @@ pub enum PlanError {
     #[error("Unknown runtime specified {0}")]
     Runtime(String),
     /// A required cgroup controller is unavailable.
-    #[error("the kernel has no {0} cgroup controller, or it is not mounted")]
+    #[error("the kernel has no {} cgroup controller, or it is not mounted{}", .0, controller_remedy(.0))]
     NoController(&'static str),
     /// Neither the request nor the image specifies a command.
     #[error("No command specified")]
@@ -257,4 +257,12 @@ pub enum PlanError {
     /// The seccomp filter exceeds the kernel's instruction limit.
     #[error("system call filter has {0} instructions, the kernel's limit is 4096")]
     FilterTooLong(usize),
+}
+
+/// Raspberry Pi OS has the memory controller, but boots without it.
+fn controller_remedy(controller: &str) -> &'static str {
+    match controller {
+        "memory" => ": add cgroup_enable=memory to the kernel's command line, and reboot",
+        _ => "",
+    }
 }

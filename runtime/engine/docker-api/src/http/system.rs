@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use axum::body::Body;
 use berth_engine::clock;
-use berth_plan::HostFeatures;
+use berth_plan::{CgroupLayout, HostFeatures};
 use berth_wire::docker::{
     Plugins, RegistryConfig, Runtime, SwarmInfo, SystemInfo, VersionComponent, VersionInfo, VersionPlatform,
 };
@@ -167,7 +167,7 @@ async fn engine_info(api: &Api) -> Result<Advised<SystemInfo>, Failure> {
         live_restore_enabled: true,
         security_options: security_options(host),
         warnings: host_warnings(api, &mut advised),
-        ..required_features()
+        ..feature_flags(&host.cgroup, host.swap_limit)
     };
     Ok(advised.with_document(info))
 }
@@ -198,17 +198,18 @@ fn security_options(host: &HostFeatures) -> Vec<String> {
     active.map(|(_, name)| name.to_owned()).collect()
 }
 
-/// Feature flags whose absence makes the Docker CLI warn. All are true, because the engine does not start without them.
-fn required_features() -> SystemInfo {
+/// Feature flags whose absence makes the Docker CLI warn. Some distributions boot without the memory controller.
+fn feature_flags(cgroup: &CgroupLayout, swap_limit: bool) -> SystemInfo {
+    let memory_limit = cgroup.controller("memory").is_some();
     SystemInfo {
-        memory_limit: true,
-        swap_limit: true,
+        memory_limit,
+        swap_limit,
         cpu_cfs_period: true,
         cpu_cfs_quota: true,
         cpu_shares: true,
         cpu_set: true,
         pids_limit: true,
-        oom_kill_disable: true,
+        oom_kill_disable: memory_limit,
         ipv4_forwarding: true,
         bridge_nf_iptables: true,
         bridge_nf_ip6tables: true,
@@ -237,4 +238,25 @@ async fn operating_system() -> String {
     let text = tokio::fs::read_to_string("/etc/os-release").await.unwrap_or_default();
     let name = text.lines().find_map(|line| line.strip_prefix("PRETTY_NAME="));
     name.map_or_else(|| "Linux".to_owned(), |name| name.trim_matches('"').to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn memory_limits_are_claimed_only_with_their_controller() {
+        for (controller, has_swap, expected) in [
+            ("memory", true, (true, true)),
+            ("memory", false, (true, false)),
+            ("pids", false, (false, false)),
+        ] {
+            let cgroup = CgroupLayout::V2 {
+                mount: "/cg".into(),
+                controllers: vec![controller.to_owned()],
+            };
+            let flags = feature_flags(&cgroup, has_swap);
+            assert_eq!((flags.memory_limit, flags.swap_limit), expected, "{controller}");
+        }
+    }
 }

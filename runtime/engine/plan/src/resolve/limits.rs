@@ -115,6 +115,9 @@ fn resolve_swap_limit(requested: i64, memory: Option<u64>, features: &HostFeatur
             "Minimum memoryswap limit should be larger than memory limit, see usage",
         ));
     }
+    if features.cgroup.controller("memory").is_none() {
+        return Err(PlanError::NoController("memory"));
+    }
     if !features.swap_limit {
         return Err(PlanError::Limit(
             "MemorySwap cannot be set: the kernel has no swap accounting, or the cgroup is not mounted",

@@ -49,15 +49,24 @@ fn resolve_error_message(request: &str, features: &HostFeatures) -> String {
 #[test]
 fn options_unsupported_by_the_host_are_rejected() {
     let features = test_host_features();
+    let with_swap = r#"{"HostConfig":{"Memory":10000000,"MemorySwap":20000000}}"#;
+    let no_memory = "the kernel has no memory cgroup controller, or it is not mounted: add cgroup_enable=memory to \
+                     the kernel's command line, and reboot";
+    let without_swap_accounting = HostFeatures {
+        cgroup: CgroupLayout::V2 {
+            mount: PathBuf::from("/cg"),
+            controllers: vec!["memory".to_owned()],
+        },
+        ..test_host_features()
+    };
+    assert_eq!(
+        resolve_error_message(with_swap, &without_swap_accounting),
+        "MemorySwap cannot be set: the kernel has no swap accounting, or the cgroup is not mounted"
+    );
+
     for (request, expected) in [
-        (
-            r#"{"HostConfig":{"Memory":10000000}}"#,
-            "the kernel has no memory cgroup controller, or it is not mounted",
-        ),
-        (
-            r#"{"HostConfig":{"Memory":10000000,"MemorySwap":20000000}}"#,
-            "MemorySwap cannot be set: the kernel has no swap accounting, or the cgroup is not mounted",
-        ),
+        (r#"{"HostConfig":{"Memory":10000000}}"#, no_memory),
+        (with_swap, no_memory),
         (
             r#"{"HostConfig":{"CpuShares":5}}"#,
             "the kernel has no cpu cgroup controller, or it is not mounted",
