@@ -49,6 +49,11 @@ causes! {
         ),
 
         // Containers and images.
+        NoImageForArchitecture { architecture: String, names: Names } => (
+            "these have no image for {architecture}, and cannot start on this host: {}. Add a host of their \
+             architecture, or deploy them again with --build --pull always",
+            list(names)
+        ),
         ContainersLost { names: Names } => (
             "containers that are stopped (also by --stopped), lack a restart policy or depend on their host do not \
              return: {}",

@@ -96,12 +96,14 @@ pub(super) fn describe(old: &State, new: &State, host: &HostDocument) -> Vec<Rec
         warnings.extend(unmet_constraints(new, service, host));
         warnings.extend(unsaved_read_paths(service));
     }
+    let architecture = host.facts.get("architecture").map(String::as_str);
+    warnings.extend(architecture.and_then(|architecture| without_image_for(new, architecture)));
     warnings.extend(placed_containers(new));
     for (id, host) in &old.hosts {
         warnings.extend(old_host(old, id, host));
     }
 
-    let saved_images = image_names(old);
+    let saved_images = image_names(old, architecture.unwrap_or_default());
     let unused_images = reported_names(old)
         .map(|(name, _)| name)
         .filter(|name| !saved_images.contains_key(*name) && *name != BUILTIN_IMAGE_NAME);
@@ -110,6 +112,28 @@ pub(super) fn describe(old: &State, new: &State, host: &HostDocument) -> Vec<Rec
     let people = old.grants.values().map(|grant| &grant.name);
     warnings.extend(names(people).map(|names| RecoveryCause::GrantsVoid { names }));
     warnings
+}
+
+/// Names the services and placed containers whose images are all for other architectures.
+fn without_image_for(new: &State, architecture: &str) -> Option<RecoveryCause> {
+    let mut stranded = Vec::new();
+    for service in new.services.live() {
+        let revision = new.services.revision(&service.current.revision);
+        if revision.is_some_and(|revision| revision.image_for(Some(architecture)).is_none()) {
+            stranded.push(service.name.as_str());
+        }
+    }
+    for container in new.containers.values() {
+        let needed = container.request.as_ref().map(|request| &request.image.architecture);
+        if needed.is_some_and(|needed| !needed.is_empty() && needed != architecture) {
+            stranded.push(container.name());
+        }
+    }
+
+    names(stranded).map(|names| RecoveryCause::NoImageForArchitecture {
+        architecture: architecture.to_owned(),
+        names,
+    })
 }
 
 fn unmet_constraints(new: &State, service: &Service, host: &HostDocument) -> Option<RecoveryCause> {

@@ -8,6 +8,7 @@ use berth_scheduler::volumes::backups::Contents;
 use berth_volumes::pause::wait_at;
 use berth_wire::docker::ImageInspect;
 use berth_wire::message;
+use berth_wire::oci::host_architecture;
 use bytes::Bytes;
 use http::{Method, StatusCode};
 use tokio::net::UnixStream;
@@ -86,7 +87,7 @@ impl Preparation<'_> {
             .values()
             .map(|image| format!("image {image} is missing: build or pull it, and deploy again"));
         let mut warnings = Vec::from_iter(lost);
-        for (name, id) in image_names(old) {
+        for (name, id) in image_names(old, host_architecture()) {
             if !missing.contains_key(&id) {
                 warnings.extend(self.tag(&id, &name).await?);
             }

@@ -6,11 +6,11 @@ use berth_wire::transaction::Transaction;
 
 use super::*;
 use crate::model::backups::{BackupRecord, Contents, SavedVolume, Setting, Snapshot, record_key};
-use crate::recovery::{Recovery, choose_snapshot, needed_images};
+use crate::recovery::{Recovery, choose_snapshot, image_names, needed_images};
 use crate::report::backups::{backup_report, with_excluded};
 use crate::services::Job;
 use crate::tests::ErrorKind;
-use crate::tests::{copy_id, host_id};
+use crate::tests::{copy_id, host_id, service_id};
 
 fn cluster_snapshot(id: &str, cluster: &str) -> Snapshot {
     Snapshot {
@@ -102,6 +102,52 @@ fn replicas_start_on_the_new_host_and_nothing_leads_to_the_old_ones() {
             .all(|key| !gone.iter().any(|name| key.ends_with(name)))
     );
     assert_eq!(web.hosts(), ["new"; 3]);
+}
+
+/// Deploys `app` for amd64 and, tagged later, for arm64. Each image's ID is its architecture.
+fn deploy_two_architectures(web: &mut Web) {
+    let image = |architecture: &str, tagged: i64| {
+        let image = Image {
+            id: architecture.to_owned(),
+            name: "app".to_owned(),
+            architecture: architecture.to_owned(),
+            tagged: Some(tagged),
+            ..Image::default()
+        };
+        (image, Some(host_id("a")))
+    };
+    let deploy = Deploy {
+        image: Some(image("amd64", 1)),
+        other_images: vec![image("arm64", 2)],
+        ..web.deploy()
+    };
+    let update = update_service(&web.cluster.state, &service_id("web"), 1, &deploy).unwrap();
+    assert!(web.cluster.write(&update));
+}
+
+#[test]
+fn the_new_hosts_architecture_decides_on_names_and_warnings() {
+    for (architecture, named, is_stranded) in [
+        ("amd64", "amd64", false),
+        ("arm64", "arm64", false),
+        ("riscv64", "arm64", true),
+    ] {
+        let mut web = Web::create(|spec| spec.settings.replicas = Some(0));
+        deploy_two_architectures(&mut web);
+        for (host, id) in [("a", "amd64"), ("b", "arm64")] {
+            let status = json!({ "inventory": { "images": { id: ["app:latest"] } } });
+            web.cluster.put_json(&keys::document_key("status", host), &status);
+        }
+        assert_eq!(image_names(&web.cluster.state, architecture)["app:latest"], named);
+
+        web.cluster.set_host_document("a", |host| {
+            host.facts
+                .extend([("architecture".to_owned(), architecture.to_owned())]);
+        });
+        let warnings = recover(&mut web, &[]).warnings.concat();
+        let warning = format!("no image for {architecture}, and cannot start on this host: web.");
+        assert_eq!(warnings.contains(&warning), is_stranded, "{warnings}");
+    }
 }
 
 #[test]
