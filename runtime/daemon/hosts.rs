@@ -13,12 +13,12 @@ use std::time::Duration;
 use anyhow::{Context, bail};
 use berth_access::StoreConnector;
 use berth_cluster::{
-    Api, ClientPorts, Cluster, ClusterRegistration, ClusterSettings, HttpsConfig, StoreControl, StoreRole,
+    Api, BaseImage, ClientPorts, Cluster, ClusterRegistration, ClusterSettings, HttpsConfig, StoreControl, StoreRole,
 };
 use berth_docker_api::{AccessPortWatch, ApiConfig, ClusterBackend, ClusterRequest, ClusterResponse};
 use berth_engine::{
     ClusterHooks, ContainerHooks, DataHooks, Engine, FetchedImage, ImageSource, Owner, Owners, OwnersFuture,
-    PruneHooks, StartDecision, StartHooks,
+    PruneHooks, SharedImage, StartDecision, StartHooks,
 };
 use berth_node::{HostInfoFuture, HostInfoHandler, NodeConfig};
 use berth_sdk::EtcdClient;
@@ -426,6 +426,12 @@ struct ClusterImageSource(Arc<Cluster>);
 
 impl ImageSource for ClusterImageSource {
     fn fetch_image<'a>(&'a self, name: &'a str) -> FetchedImage<'a> {
-        Box::pin(async move { self.0.fetch_image(name).await.map_err(|error| error.to_message()) })
+        Box::pin(async move {
+            let found = self.0.fetch_image(name).await.map_err(|error| error.to_message())?;
+            Ok(found.map(|found| match found {
+                BaseImage::Here { id } => SharedImage::Here { id },
+                BaseImage::Foreign { id } => SharedImage::Foreign { id },
+            }))
+        })
     }
 }

@@ -2,7 +2,7 @@
 
 use std::process::Command;
 
-use berth_harness::{Berth, Process, is_full_run, report_skip, run};
+use berth_harness::{Berth, Process, Project, Registry, Scratch, is_full_run, report_skip, request_within, run};
 
 use super::*;
 use crate::{berth, cluster_docker_cli, schedule_only_on};
@@ -103,4 +103,148 @@ fn each_host_runs_the_image_of_its_architecture() {
     assert_eq!(images, [native.clone(), native, foreign]);
     cluster.update("agent", "").ok();
     cluster.expect_kept("agent", &tasks);
+}
+
+/// A registry in which nothing listens, so that a pull fails at once.
+const NO_REGISTRY: &str = "127.0.0.1:1";
+
+const BUILT: &str = "
+services:
+  web:
+    build: .
+    command: sleep 1000
+    stop_signal: SIGKILL
+    security_opt: [seccomp=unconfined]
+    deploy: {mode: global, update_config: {monitor: 200ms, parallelism: 0}}
+";
+
+/// Imports busybox on one host, and returns the image's ID.
+fn import_for(cluster: &Fixture, index: u8, platform: &str, name: &str) -> String {
+    let archive = cluster.swarm.path(0, "rootfs.tar").display().to_string();
+    let docker = cluster.swarm.docker(index);
+    docker.ok(&["import", "--platform", platform, &archive, name])
+}
+
+#[test]
+fn builds_and_tied_containers_get_the_image_of_their_architecture() {
+    if !is_full_run() {
+        return report_skip("a host of another architecture, without BERTH_TEST_FULL=1");
+    }
+    let mut cluster = Fixture::start_berth();
+    give_host2_another_architecture(&mut cluster);
+    let (hosts, docker) = (cluster.hosts(), cluster_docker_cli(cluster.hosts(), 0));
+    let base = format!("{NO_REGISTRY}/base");
+    import_for(&cluster, 0, "linux", &base);
+
+    let shop = Project::new(hosts, "shop", BUILT);
+    shop.write("Dockerfile", &format!("FROM {base}\nCOPY page /"));
+    shop.write("page", "old");
+    let on_host2 = |arguments: &[&str]| {
+        let socket = format!("unix://{}", hosts.path(2, "cluster.sock").display());
+        let mut command = berth().command(&["--host", &socket]);
+        run(command.args(arguments).current_dir(shop.path("")), TIMEOUT)
+    };
+    let expect_page = |service: &str, page: &str, on: &[u8]| {
+        cluster.expect_serving(service, |tasks| {
+            hosts_of(tasks) == on && tasks.iter().all(|task| task.read("/page") == page)
+        })
+    };
+
+    // Another architecture's base is the last resort.
+    assert_prints(&on_host2(&["build", "."]), 0, &["no host has it for s390x"]);
+    let foreign_base = import_for(&cluster, 1, "linux/s390x", &base);
+
+    shop.compose("up -d").ok();
+    expect_page("shop_web", "old", &[0, 1]);
+    shop.write("page", "new");
+    on_host2(&["compose", "up", "-d"]).ok();
+    let tasks = expect_page("shop_web", "new", &[2]);
+    on_host2(&["compose", "up", "-d"]).ok();
+    cluster.expect_kept("shop_web", &tasks);
+
+    // The name means its last build, also on a host that has an earlier one.
+    let options = r#"--container-label berth.options={"SecurityOpt":["seccomp=unconfined"]}"#;
+    let arguments = format!("--mode global {options} --stop-signal KILL shop-web sleep 10000");
+    cluster.create("copy", &arguments).ok();
+    expect_page("copy", "new", &[2]);
+
+    cluster.docker_on(2, "volume create data").ok();
+    docker.ok(&["create", "--name", "tied", "-v", "data:/d", &base, "true"]);
+    assert_eq!(docker.inspect("tied", "/Image"), foreign_base);
+
+    shop.compose("up -d").ok();
+    expect_page("shop_web", "new", &[0, 1, 2]);
+    for version in ["", "--no-build"] {
+        let line = format!("run --rm {version} -e constraint:node==host2 web cat /page");
+        assert_prints(&shop.compose(&line), 0, &["new"]);
+    }
+}
+
+/// Makes `app:latest` an index of two tags of `app`, in a registry on the first host.
+fn put_index(cluster: &Fixture, registry: &Registry, native_tag: &str, foreign_tag: &str) {
+    let send = |method: &str, tag: &str, header: (&str, &str), body: &str| {
+        let (address, target) = (registry.address(), format!("/v2/app/manifests/{tag}"));
+        let request = || request_within(address, method, &target, &[header], body.as_bytes(), TIMEOUT);
+        cluster.hosts().lan.on_host(0, request).unwrap()
+    };
+    let entry = |tag: &str, architecture: &str| {
+        let kinds = "application/vnd.oci.image.manifest.v1+json, application/vnd.docker.distribution.manifest.v2+json";
+        let manifest = send("GET", tag, ("Accept", kinds), "");
+        json!({
+            "mediaType": manifest.header("content-type"),
+            "digest": manifest.header("docker-content-digest"),
+            "size": manifest.body.len(),
+            "platform": { "os": "linux", "architecture": architecture },
+        })
+    };
+
+    let kind = "application/vnd.oci.image.index.v1+json";
+    let manifests = [
+        entry(native_tag, berth_wire::oci::host_architecture()),
+        entry(foreign_tag, "s390x"),
+    ];
+    let index = json!({ "schemaVersion": 2, "mediaType": kind, "manifests": manifests });
+    let response = send("PUT", "latest", ("Content-Type", kind), &index.to_string());
+    assert_eq!(response.status, 201, "{}", response.text());
+}
+
+#[test]
+fn another_architecture_pulls_the_version_of_the_main_image() {
+    if !is_full_run() {
+        return report_skip("a host of another architecture, without BERTH_TEST_FULL=1");
+    }
+    let (mut cluster, scratch) = (Fixture::start_berth(), Scratch::new());
+    give_host2_another_architecture(&mut cluster);
+    let mut registry = cluster.hosts().lan.on_host(0, || Registry::start(&scratch));
+    let (name, docker) = (format!("{}/app", registry.address()), cluster.swarm.docker(0));
+    let push = |tag: &str, platform: &str| {
+        let tagged = format!("{name}:{tag}");
+        let id = import_for(&cluster, 0, platform, &tagged);
+        docker.ok(&["push", &tagged]);
+        id
+    };
+    push("native", "linux");
+    let (old, new) = (push("old", "linux/s390x"), push("new", "linux/s390x"));
+    assert_ne!(old, new);
+
+    put_index(&cluster, &registry, "native", "old");
+    docker.ok(&["pull", &name]);
+    put_index(&cluster, &registry, "native", "new");
+
+    // The registry listens on a loopback address, so it moves to the host that pulls next.
+    cluster.hosts().lan.on_host(2, || registry.kill_and_restart());
+    let named_on_host2 = || {
+        cluster
+            .swarm
+            .docker(2)
+            .ok(&["image", "inspect", "-f", "{{.Id}}", &name])
+    };
+    let created = cluster.create("db", &format!("--replicas 0 {name} true"));
+    assert_eq!(named_on_host2(), old, "{created:?}");
+    assert!(!created.stderr.contains("digests"), "{created:?}");
+
+    cluster.swarm.docker(2).ok(&["pull", &name]);
+    let created = cluster.create("two", &format!("--replicas 0 {name} true"));
+    assert_prints(&created, 0, &["different digests"]);
+    assert_eq!(named_on_host2(), new);
 }

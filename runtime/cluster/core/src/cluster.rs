@@ -52,6 +52,7 @@ use crate::network::NetworkAgent;
 use crate::network::local::LocalNetwork;
 use crate::remedies;
 use crate::router::Router;
+use crate::router::variants::BaseImage;
 use crate::secrets::{SecretKeys, TaskFiles};
 use crate::state::ClusterStore;
 use crate::state::recovery::Epoch;
@@ -483,12 +484,12 @@ impl Cluster {
         self.lock_tasks().as_ref().map(|running| Arc::clone(&running.joined))
     }
 
-    /// Resolves an image name across the cluster, copies the image to this host and returns its ID. `None` if
-    /// no host has it.
+    /// Resolves an image name across the cluster, preferably to an image of this host's architecture, and copies
+    /// that to this host. `None` if no host has it.
     ///
     /// # Errors
     /// Fails if the image cannot be copied.
-    pub async fn fetch_image(&self, name: &str) -> Result<Option<String>, ClusterError> {
+    pub async fn fetch_image(&self, name: &str) -> Result<Option<BaseImage>, ClusterError> {
         match self.joined() {
             Some(joined) => joined.router.fetch_image(name).await,
             None => Ok(None),

@@ -80,6 +80,7 @@ pub use membership::store_flags::ClientPorts;
 pub use repository::all_snapshots;
 #[cfg(any(test, fuzzing))]
 pub use router::fuzz::check as fuzz_router;
+pub use router::variants::BaseImage;
 pub use secrets::detach_task_files;
 #[cfg(any(test, fuzzing))]
 pub use transport::fuzz::check as fuzz_transport;

@@ -69,6 +69,7 @@ mod short_ids;
 mod stacks;
 mod unloaded;
 mod uploads;
+pub(crate) mod variants;
 mod volumes;
 
 /// How long a connection may wait for its next request; the engine has the same limit.

@@ -35,7 +35,7 @@ use berth_images::{
 use berth_wire::build_context::{MAX_DOCKERFILE_BYTES, NamedContext};
 use tokio::sync::mpsc;
 
-use crate::model::build::{BuildFailure, BuildRequest, StageBase, Stages};
+use crate::model::build::{BuildFailure, BuildRequest, SharedImage, StageBase, Stages};
 use crate::model::error::Failure;
 use crate::service::engine_handle::{EngineHandle, Images, PullEvent, PullRequest, send_progress};
 use stage::StageBuild;
@@ -387,22 +387,12 @@ impl Builder {
             None => name,
         };
 
-        let images = self.engine.images();
-        let shared = match &self.request.image_source {
-            Some(source) if !self.request.pull => source.fetch_image(name).await.map_err(BuildFailure::Fetch)?,
-            Some(_) | None => None,
-        };
-        let image = match images.find(shared.as_deref().unwrap_or(name)).await {
-            // An image given by ID cannot be pulled.
-            Ok(image) if !self.request.pull || image.id == name => image,
-            _ => {
-                let pulled = self.pull(name).await;
-                pulled.map_err(|error| BuildFailure::at_instruction(&self.request.dockerfile, instruction, error))?;
-                images.find(name).await?
-            }
+        let id = match self.fetch_shared(name).await? {
+            Some(SharedImage::Here { id }) => self.find_or_pull(&id, name, instruction).await?,
+            Some(SharedImage::Foreign { id }) => self.pull_or_fetch(name, &id).await?,
+            None => self.find_or_pull(name, name, instruction).await?,
         };
 
-        let id = image.id;
         let image_id = id.clone();
         let draft = self
             .engine
@@ -413,6 +403,52 @@ impl Builder {
             key: id,
             arguments: Vec::new(),
         })
+    }
+
+    async fn fetch_shared(&self, name: &str) -> Result<Option<SharedImage>, Failure> {
+        match &self.request.image_source {
+            Some(source) if !self.request.pull => Ok(source.fetch_image(name).await.map_err(BuildFailure::Fetch)?),
+            Some(_) | None => Ok(None),
+        }
+    }
+
+    /// The ID of this engine's image `reference`, or else that of `name` after a pull.
+    async fn find_or_pull(&self, reference: &str, name: &str, instruction: &Instruction) -> Result<String, Failure> {
+        let images = self.engine.images();
+        match images.find(reference).await {
+            // An image given by ID cannot be pulled.
+            Ok(image) if !self.request.pull || image.id == name => Ok(image.id),
+            _ => {
+                let pulled = self.pull(name).await;
+                pulled.map_err(|error| BuildFailure::at_instruction(&self.request.dockerfile, instruction, error))?;
+                Ok(images.find(name).await?.id)
+            }
+        }
+    }
+
+    /// The ID of `name` after a pull. If that fails, another architecture's image still serves for its files.
+    async fn pull_or_fetch(&self, name: &str, foreign_id: &str) -> Result<String, Failure> {
+        let images = self.engine.images();
+        let (image, reason) = match self.pull(name).await {
+            Ok(()) => (images.find(name).await?, "nor does its registry".to_owned()),
+            Err(error) => {
+                self.fetch_shared(foreign_id).await?;
+                (
+                    images.find(foreign_id).await?,
+                    format!("and its pull has failed: {error}"),
+                )
+            }
+        };
+
+        let own = berth_images::host_architecture();
+        if image.architecture != own {
+            let warning = format!(
+                "[Warning] Using {name} for {}, whose programs may not run here: no host has it for {own}, {reason}",
+                image.architecture
+            );
+            self.emit(BuildEvent::Note(warning)).await?;
+        }
+        Ok(image.id)
     }
 
     async fn pull(&self, name: &str) -> Result<(), Failure> {

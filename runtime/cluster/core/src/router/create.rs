@@ -78,7 +78,7 @@ impl Router {
         let mut request = parse_create_request(body, &parsed, name.strip_prefix('/').unwrap_or(&name))?;
 
         let image_name = &parsed.config.image;
-        let Some((image, image_host)) = self.resolve_image_and_host(image_name).await? else {
+        let Some((image, mut image_host)) = self.resolve_image_and_host(image_name).await? else {
             // If the image name looks like a short ID, return "No such image" without asking the local
             // engine, which could match it to the wrong image's ID. The intended image may be on an
             // unreachable host.
@@ -97,6 +97,9 @@ impl Router {
         // `asked` is the host that has received the client's request.
         request.asked = Some(self.identity.id.clone());
         request.image = image;
+        if let Some(variant) = boxed(self.variant_for_placement(&request, &parsed, Some(&image_host))).await {
+            (request.image, image_host) = variant;
+        }
         // The chosen host takes this field out of the body, and learns from it where to copy the image from.
         request.create["Berth"] = json!({ "ImageHost": image_host, "Platform": head.parameter("platform") });
         container_files::resolve(&self.agent, &mut request).await?;

@@ -25,7 +25,7 @@ pub(super) fn last_tag_time(image: &ImageInspect) -> Option<OffsetDateTime> {
 }
 
 /// The image in a host's response to an inspect request; `None` if it lacks the image or has not responded.
-fn inspected_image(response: Result<BufferedResponse, ClusterError>) -> Option<ImageInspect> {
+pub(super) fn inspected_image(response: Result<BufferedResponse, ClusterError>) -> Option<ImageInspect> {
     response.ok()?.error_for_status().ok()?.json().ok()
 }
 
@@ -398,17 +398,6 @@ impl Router {
         Ok(true)
     }
 
-    /// Copies the named image from another host if needed and returns its ID. See [`crate::Cluster::fetch_image`].
-    pub(crate) async fn fetch_image(self: &Arc<Self>, name: &str) -> Result<Option<String>, ClusterError> {
-        let Some((host, image)) = self.find_latest_image(name).await? else {
-            return Ok(None);
-        };
-        if self.engines.local().image(&image.id).await?.is_none() {
-            self.engines.local().copy_image(&host, &image.id).await?;
-        }
-        Ok(Some(image.id))
-    }
-
     /// Resolves an image name to the most recently tagged match among reachable hosts, and a host that has it. Restores
     /// the tag of a deployed image if it is gone with its host.
     pub(super) async fn find_latest_image(
@@ -529,27 +518,6 @@ impl Router {
             is_contested && ids_with_same_tag(host).next().is_some()
         };
         self.query_hosts(target, is_rival, RESPONSE_TIMEOUT).await
-    }
-
-    /// The most recently tagged image with this name and architecture, and a ready host that has it.
-    pub(crate) async fn find_image_for(self: &Arc<Self>, name: &str, architecture: &str) -> Option<(Image, HostId)> {
-        let view = self.store.snapshot();
-        let target = image_path(name, "json");
-        let responses = self
-            .query_hosts(&target, |host| view.is_host_ready(host), RESPONSE_TIMEOUT)
-            .await;
-        let images = responses.into_iter().filter_map(|(host, response)| {
-            let found = inspected_image(response)?;
-            let image = Image {
-                tagged: last_tag_time(&found).and_then(|time| time.unix_timestamp_nanos().try_into().ok()),
-                name: name.to_owned(),
-                id: found.id,
-                digest: found.repo_digests.into_iter().next().unwrap_or_default(),
-                architecture: found.architecture,
-            };
-            (image.architecture == architecture).then(|| (image, host.id.clone()))
-        });
-        images.max_by_key(|(image, _)| image.tagged)
     }
 
     /// The host that has an image; this one if none has it.

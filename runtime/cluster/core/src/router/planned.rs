@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use berth_futures::boxed;
 use berth_scheduler::report::forecast::plain::NewContainer;
 use berth_scheduler::{ContainerStatus, Image, RunState};
 use berth_wire::docker::CreateRequest;
@@ -52,6 +53,9 @@ impl Router {
                 },
             };
             images_by_name.insert(image_name.clone(), request.image.clone());
+            if let Some((variant, _)) = boxed(self.variant_for_placement(&request, &parsed, None)).await {
+                request.image = variant;
+            }
 
             let status = ContainerStatus {
                 name: name.clone(),

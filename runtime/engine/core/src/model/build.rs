@@ -58,12 +58,27 @@ pub struct BuildRequest {
 
 /// Provides images from the other hosts of a cluster.
 pub trait ImageSource: Debug + Send + Sync {
-    /// Copies the named image to this engine and returns its ID; `None` if there is no such image.
+    /// Finds the image with this name or ID; `None` if there is no such image.
     fn fetch_image<'a>(&'a self, name: &'a str) -> FetchedImage<'a>;
 }
 
+/// An image that an [`ImageSource`] has found.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum SharedImage {
+    /// This engine has the image now.
+    Here {
+        /// The image's ID.
+        id: String,
+    },
+    /// The name exists only for another architecture. The image is copied if it is requested by its ID.
+    Foreign {
+        /// The image's ID.
+        id: String,
+    },
+}
+
 /// See [`ImageSource::fetch_image`]; an error is a message for the client.
-pub type FetchedImage<'a> = Pin<Box<dyn Future<Output = Result<Option<String>, Message>> + Send + 'a>>;
+pub type FetchedImage<'a> = Pin<Box<dyn Future<Output = Result<Option<SharedImage>, Message>> + Send + 'a>>;
 
 /// Why a build failed.
 #[derive(Debug, thiserror::Error)]

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use berth_futures::boxed;
 use berth_scheduler::report::stacks::silent_host_warnings;
 use berth_scheduler::services::Service;
 use berth_scheduler::services::commands::{Rebuild, image_sources, images_of, unrequested_rebuild};
@@ -18,6 +19,7 @@ use http_body_util::Full;
 use crate::agent::images::familiar_name;
 use crate::cluster::JoinedHost;
 use crate::error::ClusterError;
+use crate::router::variants::{Origin, architecture_of, host_architectures};
 use crate::transport::http::{send, url_encode};
 
 const REGISTRY_AUTH_HEADER: &str = "x-registry-auth";
@@ -127,7 +129,13 @@ pub(super) async fn resolve(
 ) -> Result<Images, ClusterError> {
     let (found, silent) = joined.router.resolve_on_all_hosts(&without_pinned_tag(name)).await?;
     let mut images = match pinned {
-        Some(id) => with_other_architectures(joined, find_pinned(joined, name, id, found, service).await?, pull).await,
+        Some(id) => {
+            let main = find_pinned(joined, name, id, found, service).await?;
+            let warning = later_build_warning(joined, &main, service).await;
+            let mut images = with_other_architectures(joined, main, pull).await;
+            images.warnings.extend(warning);
+            images
+        }
         None => find_or_pull(joined, name, found, service, pull).await?,
     };
     if let Some(service) = service {
@@ -219,6 +227,7 @@ async fn find_or_pull(
     if let Some((image, host)) = existing {
         // A host may still have an earlier build under this tag, so prefer an image that was deployed later.
         let main = later_deployed(&joined.store.snapshot(), &image).unwrap_or((image, Some(host)));
+        let main = later_build(joined, &main).await.unwrap_or(main);
         return Ok(with_other_architectures(joined, main, pull).await);
     }
 
@@ -244,24 +253,14 @@ async fn find_or_pull(
     )))
 }
 
-/// Adds the newest image of the same name for each further architecture of the hosts.
+/// Adds the variant of `main` for each further architecture of the hosts.
 async fn with_other_architectures(joined: &JoinedHost, main: ImageOnHost, pull: Pull<'_>) -> Images {
     let view = joined.store.snapshot();
-    let (image, _) = &main;
-    let mut warnings = warnings(&view, image);
+    let mut warnings = warnings(&view, &main.0);
 
     let mut others = Vec::new();
-    for architecture in other_architectures(&view, image) {
-        let mut found = joined.router.find_image_for(&image.name, architecture).await;
-        if let Pull::WithLogin(headers) = pull
-            && needs_pull(image, found.as_ref().map(|(other, _)| other))
-        {
-            match pull_for(joined, &image.name, architecture, headers).await {
-                Ok(pulled) => found = Some(pulled),
-                Err(error) => warnings.push(message!("cannot pull {} for {architecture}: {}", image.name, error)),
-            }
-        }
-        others.extend(found.map(|(image, host)| later_deployed(&view, &image).unwrap_or((image, Some(host)))));
+    for architecture in other_architectures(&view, &main.0) {
+        others.extend(boxed(find_variant(joined, &main, architecture, pull, &mut warnings)).await);
     }
     Images {
         main: Some(main),
@@ -271,17 +270,81 @@ async fn with_other_architectures(joined: &JoinedHost, main: ImageOnHost, pull: 
     }
 }
 
-fn architecture_of<'a>(state: &'a State, host: &HostId) -> Option<&'a str> {
-    state.hosts.get(host)?.facts.get("architecture").map(String::as_str)
+/// The newest image that has the name of `main` for `architecture`, unless it is built from other inputs.
+async fn find_variant(
+    joined: &JoinedHost,
+    (main, holder): &ImageOnHost,
+    architecture: &str,
+    pull: Pull<'_>,
+    warnings: &mut Vec<Message>,
+) -> Option<ImageOnHost> {
+    let name = &main.name;
+    let origin = joined.router.origin_of(main, holder.as_ref()).await;
+    let mut found = joined.router.find_image_for(name, architecture).await;
+    if let Pull::WithLogin(headers) = pull
+        && needs_pull(main, found.as_ref().map(|(other, _)| other))
+    {
+        match pull_for(joined, name, &origin, architecture, headers).await {
+            Ok(pulled) => found = Some(pulled),
+            Err(error) => warnings.push(message!("cannot pull {name} for {architecture}: {}", error)),
+        }
+    }
+
+    let (other, host) = found?;
+    let (other, host) = later_deployed(&joined.store.snapshot(), &other).unwrap_or((other, Some(host)));
+    let other_origin = joined.router.origin_of(&other, host.as_ref()).await;
+    if !origin.pairs_with(&other_origin) {
+        return None;
+    }
+
+    // A plan has not tried the pull that may make them equal.
+    if matches!(pull, Pull::WithLogin(_)) && origin.has_other_digests_than(&other_origin) {
+        warnings.push(message!(
+            "{name} has different digests for {} and {architecture}, which may be two versions: pull it, and deploy \
+             again",
+            main.architecture
+        ));
+    }
+    Some((other, host))
+}
+
+/// The image of another architecture that got the name after `main` did, and does not pair with it. Only one of them
+/// can be deployed, and a name means its last build.
+async fn later_build(joined: &JoinedHost, (main, holder): &ImageOnHost) -> Option<ImageOnHost> {
+    let view = joined.store.snapshot();
+    let mut builds = Vec::new();
+    for architecture in other_architectures(&view, main) {
+        let found = joined.router.find_image_for(&main.name, architecture).await;
+        let Some((other, host)) = found.filter(|(other, _)| other.tagged > main.tagged) else {
+            continue;
+        };
+        let origin = joined.router.origin_of(main, holder.as_ref()).await;
+        if !origin.pairs_with(&joined.router.origin_of(&other, Some(&host)).await) {
+            builds.push((other, Some(host)));
+        }
+    }
+    builds.into_iter().max_by_key(|(image, _)| image.tagged)
+}
+
+/// Warns if the client has pinned an image that is new to `service`, although there is a [`later_build`].
+async fn later_build_warning(joined: &JoinedHost, main: &ImageOnHost, service: Option<&Service>) -> Option<Message> {
+    let view = joined.store.snapshot();
+    let current = service.and_then(|service| view.services.revision(&service.current.revision));
+    if current.is_some_and(|current| images_of(current).any(|(image, _)| image.id == main.0.id)) {
+        return None;
+    }
+
+    let (later, _) = later_build(joined, main).await?;
+    Some(message!(
+        "{} has a later build for {} from other files, which is not deployed",
+        later.name,
+        later.architecture
+    ))
 }
 
 /// The architectures besides that of `main` for which a revision can have an image.
 fn other_architectures<'a>(state: &'a State, main: &Image) -> BTreeSet<&'a str> {
-    let mut all: BTreeSet<&str> = state
-        .hosts
-        .keys()
-        .filter_map(|host| architecture_of(state, host))
-        .collect();
+    let mut all = host_architectures(state);
     let has_no_variants = main.name == main.id || main.architecture.is_empty();
     if all.len() < 2
         || has_no_variants
@@ -303,10 +366,12 @@ fn needs_pull(main: &Image, other: Option<&Image>) -> bool {
     !main.digest.is_empty() && other.is_none_or(is_outdated)
 }
 
-/// Pulls on a host of that architecture, so that the name means the right image there.
+/// Pulls on a host of that architecture, so that the name means the right image there. The tag may have moved since
+/// the main image was pulled, so the digests of its `origin` are tried first.
 async fn pull_for(
     joined: &JoinedHost,
     reference: &str,
+    origin: &Origin,
     architecture: &str,
     headers: &HeaderMap,
 ) -> Result<(Image, HostId), ClusterError> {
@@ -316,7 +381,24 @@ async fn pull_for(
         .keys()
         .find(|host| view.is_host_ready(host) && architecture_of(&view, host) == Some(architecture))
         .ok_or_else(|| ClusterError::unavailable("no host of that architecture is ready"))?;
-    pull_on(joined, host, reference, headers).await?;
+
+    let engine = joined.engines.for_host(host);
+    let mut same_version = None;
+    for digest in origin.digests_for_tag(reference) {
+        // The registry may have dropped the digest, and that of a single manifest gives the main image again.
+        if pull_on(joined, host, digest, headers).await.is_ok()
+            && let Some(pulled) = engine.image(digest).await?
+            && pulled.architecture == architecture
+        {
+            same_version = Some(pulled.id);
+            break;
+        }
+    }
+    match same_version {
+        Some(id) => engine.tag(&id, reference).await?,
+        None => pull_on(joined, host, reference, headers).await?,
+    }
+
     let pulled = joined.router.find_image_for(reference, architecture).await;
     pulled.ok_or_else(|| ClusterError::not_found("the registry has no such image"))
 }
