@@ -94,6 +94,11 @@ fn a_failed_post_start_runs_again_at_the_next_up() {
         fixture.compose(&["up", "-d"]).ok();
         assert_eq!(fixture.compose(&["exec", "-T", "web", "cat", "/runs"]).ok(), "xxx");
     }
+
+    // A container that ran before its restart keeps running.
+    fixture.compose(&["exec", "-T", "web", "sh", "-c", ": > /runs"]).ok();
+    fixture.compose(&["restart"]).assert_fails("post_start");
+    assert_eq!(fixture.list_containers()[0]["State"], "running");
     fixture.compose(&["down"]).ok();
     fixture.teardown();
 }
@@ -105,7 +110,7 @@ configs: {server: {content: "#!/bin/sh\ntest -e /data/rows || exec echo empty\ne
 services:
   db:
     image: app
-    command: /postgres
+    command: /postgres -D /data
     stop_signal: KILL
     configs: [{source: server, target: /postgres, mode: 0o555}]
     volumes: ["data:/data", "./conf:/conf:ro,z,rprivate", {type: tmpfs, target: /cache}]

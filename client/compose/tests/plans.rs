@@ -579,13 +579,13 @@ fn renamed_service_never_runs_beside_its_orphan() {
     }
 }
 
-/// An engine whose service `db` runs `command` on the host `a`, with the volume `shop_data` at `/data`.
+/// An engine whose service `db` runs `command` on the host `a`, with the volume `shop_data` at `/var/lib`.
 fn engine_with_writer(image: &str, command: &str) -> FakeEngine {
     let mut engine = engine_after_up("services: {db: {image: db}}");
     let db = engine.container("shop-db-1");
     (db.image, db.command) = (image.to_owned(), format!("docker-entrypoint.sh {command}"));
     db.labels.insert(names::HOST_LABEL.to_owned(), "a".to_owned());
-    let mount = serde_json::json!({ "Type": "volume", "Name": "shop_data", "Destination": "/data", "RW": true });
+    let mount = serde_json::json!({ "Type": "volume", "Name": "shop_data", "Destination": "/var/lib", "RW": true });
     db.mounts.push(serde_json::from_value(mount).expect("a mount"));
 
     for (image, program) in [
@@ -604,7 +604,7 @@ fn engine_with_writer(image: &str, command: &str) -> FakeEngine {
 }
 
 fn project_with_writer(name: &str, keys: &str) -> Project {
-    let text = format!("services: {{{name}: {{{keys}, volumes: ['data:/data']}}}}\nvolumes: {{data: {{}}}}");
+    let text = format!("services: {{{name}: {{{keys}, volumes: ['data:/var/lib']}}}}\nvolumes: {{data: {{}}}}");
     load_project(text.leak())
 }
 
@@ -625,6 +625,8 @@ fn renamed_database_is_recognized_with_another_image_or_command() {
         ("postgres:16", "postgres", on("a").as_str(), true),
         ("postgres:16", "postgres", on("b").as_str(), false),
         ("postgres:16", "postgres", "image: redis", false),
+        // Its data is in `/data`, which they do not share.
+        ("redis:7", "-p 1", "image: redis, command: -p 2", false),
         ("postgres:16", "postgres", "image: app", false),
         (
             "postgres:16",
@@ -633,11 +635,16 @@ fn renamed_database_is_recognized_with_another_image_or_command() {
             false,
         ),
         ("postgres:16", "postgres", "image: postgis, entrypoint: backup", false),
-        ("postgres:16", "postgres", "image: postgis, command: -D /data/b", false),
         (
             "postgres:16",
             "postgres",
-            "image: postgis, environment: [PGDATA=/data/b]",
+            "image: postgis, command: -D /var/lib/b",
+            false,
+        ),
+        (
+            "postgres:16",
+            "postgres",
+            "image: postgis, environment: [PGDATA=/var/lib/b]",
             false,
         ),
         ("postgres:16", "pg_receivewal -U postgres", "image: postgis", false),
@@ -659,7 +666,12 @@ fn renamed_database_is_recognized_with_another_image_or_command() {
 fn run_refuses_only_a_second_database_on_a_replicas_data() {
     for (command, keys, change, fails) in [
         ("postgres", "image: postgres", "", true),
-        ("postgres", "image: postgres, environment: [PGDATA=/data/a]", "", true),
+        (
+            "postgres",
+            "image: postgres, environment: [PGDATA=/var/lib/a]",
+            "",
+            true,
+        ),
         ("-c fsync=on", "image: postgres, command: -c fsync=off", "", true),
         ("postgres", "image: postgres", "command", false),
         ("postgres", "image: postgres", "entrypoint", false),
@@ -669,6 +681,7 @@ fn run_refuses_only_a_second_database_on_a_replicas_data() {
         ("postgres", "image: postgres, command: sh", "", false),
         ("sh", "image: postgres, command: sh", "", false),
         ("serve", "image: app", "", false),
+        ("postgres", "image: postgres, environment: [PGDATA=/tmp/a]", "", false),
     ] {
         let mut existing = engine_with_writer("postgres", command).resources;
         let mut project = project_with_writer("db", keys);
@@ -679,8 +692,8 @@ fn run_refuses_only_a_second_database_on_a_replicas_data() {
         match change {
             "command" => options.command = vec!["postgres".to_owned(), "--version".to_owned()],
             "entrypoint" => options.entrypoint = Some(vec!["sh".to_owned()]),
-            "directory" => options.env = vec!["PGDATA=/data/b".to_owned()],
-            "volume" => options.volumes = vec!["other:/data/".to_owned()],
+            "directory" => options.env = vec!["PGDATA=/var/lib/b".to_owned()],
+            "volume" => options.volumes = vec!["other:/var/lib/".to_owned()],
             "stopped" => "exited".clone_into(&mut existing.containers[0].state),
             _ => {}
         }

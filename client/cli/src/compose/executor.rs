@@ -203,9 +203,11 @@ impl PlanExecutor {
                 container,
                 stage,
                 hooks,
+                follows_restart,
             } => {
                 if let Err(failure) = self.run_hooks(&container, stage, &hooks).await {
                     match stage {
+                        Stage::PostStart if follows_restart => return Err(failure),
                         Stage::PostStart => return Err(self.undo_start(&container, failure).await),
                         Stage::PreStop if self.may_run(&container).await => return Err(failure),
                         // A container that has exited meanwhile needs no stop.

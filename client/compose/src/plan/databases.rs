@@ -3,7 +3,9 @@
 //! Apps share volumes on purpose, and no setting tells them from a database. So only a known server is evidence enough
 //! to stop a command.
 
-use berth_wire::docker::{ContainerConfig, ContainerSummary, HostConfig, ImageConfig, Words};
+use std::path::Path;
+
+use berth_wire::docker::{ContainerConfig, ContainerSummary, HostConfig, ImageConfig, MountPoint, Words};
 use berth_wire::host_paths::holds_files;
 
 use crate::mounts::split_bind;
@@ -14,24 +16,30 @@ struct Family {
     programs: &'static [&'static str],
     /// The images that start one of the programs if their command has only options.
     images: &'static [&'static str],
+    /// Where those images keep the data.
+    directory: &'static str,
 }
 
 static FAMILIES: [Family; 4] = [
     Family {
         programs: &["postgres"],
         images: &["postgres", "postgis", "pgvector", "timescaledb"],
+        directory: "/var/lib/postgresql/data",
     },
     Family {
         programs: &["mysqld", "mariadbd"],
         images: &["mysql", "mariadb"],
+        directory: "/var/lib/mysql",
     },
     Family {
         programs: &["mongod"],
         images: &["mongo"],
+        directory: "/data/db",
     },
     Family {
         programs: &["redis-server", "valkey-server"],
         images: &["redis", "valkey"],
+        directory: "/data",
     },
 ];
 
@@ -65,6 +73,24 @@ impl Database {
         let lists = entrypoint.into_iter().chain(command);
         let words = Vec::from_iter(lists.flat_map(|Words(words)| words).map(String::as_str));
         Self::parse(image, &words.join(" "))
+    }
+
+    /// Whether `container` is the same server, and a new one with `env` and `host` would have its data directory.
+    /// Other mounts, such as a script or a volume for dumps, can be shared.
+    pub(super) fn shares_data(&self, env: &[String], host: &HostConfig, container: &ContainerSummary) -> bool {
+        if Self::of_container(container).as_ref() != Some(self) {
+            return false;
+        }
+
+        let from_env = env.iter().filter_map(|line| line.strip_prefix("PGDATA="));
+        let mut chosen = self.paths.iter().map(String::as_str).chain(from_env);
+        let directory = chosen.find(|path| path.starts_with('/'));
+        let directory = Path::new(directory.unwrap_or(self.family.directory));
+
+        let mounts = container.mounts.iter();
+        let around = mounts.filter(|mount| directory.starts_with(&mount.destination));
+        let innermost = around.max_by_key(|mount| mount.destination.len());
+        innermost.is_some_and(|mount| source_in_common(host, mount).is_some())
     }
 
     fn parse(image: &str, command: &str) -> Option<Self> {
@@ -105,19 +131,21 @@ pub(super) fn base_name(image: &str) -> &str {
 
 /// A volume or host path that `container` and a new one with `host` would both write at the same target.
 pub(super) fn common_source<'a>(host: &HostConfig, container: &'a ContainerSummary) -> Option<&'a String> {
+    container.mounts.iter().find_map(|old| source_in_common(host, old))
+}
+
+/// The source of `old`, if a new container with `host` would have it at the same target, and both could write it.
+fn source_in_common<'a>(host: &HostConfig, old: &'a MountPoint) -> Option<&'a String> {
+    let source = match old.kind.as_str() {
+        "volume" => &old.name,
+        "bind" if holds_files(&old.source) => &old.source,
+        _ => return None,
+    };
+
     let binds = host.binds.iter().flatten().filter_map(|text| split_bind(text));
     let mounts = host.mounts.iter().flatten();
     let mounts = mounts.map(|mount| (mount.source.as_str(), mount.target.as_str(), mount.read_only));
-    let new = Vec::from_iter(binds.chain(mounts));
-
-    container.mounts.iter().filter(|old| old.rw).find_map(|old| {
-        let source = match old.kind.as_str() {
-            "volume" => &old.name,
-            "bind" if holds_files(&old.source) => &old.source,
-            _ => return None,
-        };
-        let is_read_only = false;
-        new.contains(&(source.as_str(), old.destination.as_str(), is_read_only))
-            .then_some(source)
-    })
+    let is_read_only = false;
+    let same = (source.as_str(), old.destination.as_str(), is_read_only);
+    (old.rw && binds.chain(mounts).any(|new| new == same)).then_some(source)
 }

@@ -167,7 +167,7 @@ impl Service {
             Remedy::new("compose exec").args([&self.name, "sh"])
         );
         let database = Database::of_config(&request.config, &self.image, existing.image_configs.get(&self.image));
-        if database.is_some() && database == Database::of_container(replica) {
+        if database.is_some_and(|own| own.shares_data(&request.config.env, &request.host_config, replica)) {
             return Err(ComposeError::Usage(message));
         }
 

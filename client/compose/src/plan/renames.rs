@@ -90,6 +90,6 @@ impl Service {
         }
 
         let database = Database::of_config(&self.config, &self.image, existing.image_configs.get(&self.image));
-        database.is_some() && database == Database::of_container(container)
+        database.is_some_and(|own| own.shares_data(&self.config.env, &self.host, container))
     }
 }
