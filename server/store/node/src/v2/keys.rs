@@ -4,6 +4,7 @@ use crate::api::auth::{RequestCredentials, unauthorized};
 use crate::api::body::{self, Body};
 use crate::api::error::{self, KeysError, request_error};
 use crate::api::{ApiResponse, AppState, X_ETCD_CLUSTER_ID, X_ETCD_INDEX};
+use crate::backup::SERVICE_LEASES_DIR;
 use crate::budget::{ConnectionClass, ConnectionMemory, Permit, RequestBodyMemory, Reservation};
 use crate::client::AuditedChange;
 use crate::handle::{AdmissionError, Handle};
@@ -332,7 +333,12 @@ async fn keep_lease(app: &AppState, kind: &mut Kind) -> Result<(), KeysError> {
     };
 
     app.handle.quorum_read().await??;
-    if let Some(lease) = app.handle.latest_state().view.lease_of(&put.key) {
+
+    // An engine forgets a key that another writer has changed, so its lease would keep that key for ever.
+    let is_of_engine = |lease: &Key| Key::parse(SERVICE_LEASES_DIR).is_ok_and(|leases| leases.is_ancestor_of(lease));
+    if let Some(lease) = app.handle.latest_state().view.lease_of(&put.key)
+        && !is_of_engine(lease)
+    {
         put.lease = Some(lease.clone());
         put.ttl = None;
     }

@@ -230,12 +230,12 @@ fn leases_are_kept_on_request_and_tell_registrations_from_other_keys() {
         let response = server.request("PUT", &target, &format!("value=1&ttl=9000&prevIndex={index}{fields}"));
         response.json()["node"]["ttl"].as_u64().unwrap()
     };
-    assert!(save("web", "&keepLease=true") <= 600);
-    assert_eq!(server.node().registered_keys(), ["/services/web"]);
+    assert!(save("app", "&keepLease=true") <= 600);
     assert_eq!(save("lease", "&keepLease=true"), 9_000, "it is on no lease itself");
 
     let unconditional = server.request("PUT", "/v2/keys/services/web", "value=2&keepLease=true");
     assert_eq!(unconditional.status, 400);
-    assert_eq!(save("web", ""), 9_000);
+    assert_eq!(save("app", ""), 9_000);
+    assert_eq!(save("web", "&keepLease=true"), 9_000, "no engine would delete it");
     assert!(server.node().registered_keys().is_empty());
 }
