@@ -375,18 +375,24 @@ impl Router {
 
         // The view must catch up again, since the previous holder of the reservation may have created the volume. After
         // an error the reservation is left to expire, because the volume may exist without a record.
-        self.reserve_volume_name(name).await?;
+        let reserved_at = self.reserve_volume_name(name).await?;
         self.store.require_majority("volume", name).await?;
         let route = self.ensure_volume(head, name, &request).await?;
 
-        // If this fails, the key expires.
-        let key = reservation_key(name);
-        drop(self.store.client.delete(&key, &DeleteOptions::default()).await);
+        // If this fails, the key expires. By now it may be another request's.
+        if reserved_at.is_some() {
+            let only_own = DeleteOptions {
+                prev_index: reserved_at,
+                ..DeleteOptions::default()
+            };
+            drop(self.store.client.delete(&reservation_key(name), &only_own).await);
+        }
         Ok(route)
     }
 
-    /// Waits until no other request is creating a volume of this name, and makes later ones wait.
-    async fn reserve_volume_name(&self, name: &str) -> Result<(), ClusterError> {
+    /// Waits until no other request is creating a volume of this name, and makes later ones wait. Returns the
+    /// reservation's index, or `None` if a store with a majority takes no key, as on a full disk.
+    async fn reserve_volume_name(&self, name: &str) -> Result<Option<u64>, ClusterError> {
         let key = reservation_key(name);
         let only_if_free = SetOptions {
             ttl: Some(RESERVATION_TTL.as_secs()),
@@ -395,15 +401,19 @@ impl Router {
         };
 
         let deadline = Instant::now() + RESERVATION_TIMEOUT;
+        let mut has_failed_before = false;
         while Instant::now() < deadline {
             let own_id = self.identity.id.as_str();
-            let written = self.store.client.set(&key, own_id, &only_if_free).await;
-            // Any other error, such as a full disk of the store, is no evidence of a second request.
-            let is_taken = written.is_err_and(|error| error.store_code() == Some(KEY_EXISTS));
-            if !is_taken {
-                return Ok(());
+            match self.store.client.set(&key, own_id, &only_if_free).await {
+                Ok(response) => return Ok(Some(response.event.node.modified_index)),
+                Err(error) if error.store_code() == Some(KEY_EXISTS) => sleep(RESERVATION_RETRY_INTERVAL).await,
+                Err(_) if has_failed_before => return Ok(None),
+                // It may have met an election, so try again once there is a leader.
+                Err(_) => {
+                    has_failed_before = true;
+                    self.store.require_majority("volume", name).await?;
+                }
             }
-            sleep(RESERVATION_RETRY_INTERVAL).await;
         }
         Err(ClusterError::unavailable(format!(
             "volume {name} is being created by another request: repeat the command"
