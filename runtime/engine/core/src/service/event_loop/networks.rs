@@ -470,7 +470,7 @@ impl EventLoop {
         if find_pseudo_network(reference).is_some_and(|(name, _)| name == "host") {
             return Err(NetworkFailure::HostNetwork.into());
         }
-        if self.detach_from_missing_network(reference, container_ref)? {
+        if find_pseudo_network(reference).is_none() && self.detach_from_missing_network(reference, container_ref)? {
             return Ok(None);
         }
         let network = self.networks.find(reference)?.clone();
