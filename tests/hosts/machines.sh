@@ -25,15 +25,6 @@ started() { machine_docker inspect -f '{{.State.Running}} {{.State.StartedAt}}' 
 has_restarted() { [[ $(started 2> /dev/null) =~ ^true && $(started) != "$before" ]]; }
 is_running() { [[ $(berth machine status box) == Running ]]; }
 
-# An emulated machine on a busy host takes many minutes to boot.
-wait_for_boot() {
-    local end=$((SECONDS + 900))
-    until "$@"; do
-        ((SECONDS < end)) || return 1
-        sleep 3
-    done
-}
-
 clean_up() {
     if [[ -n $machine ]]; then
         kill "$machine"

@@ -20,7 +20,7 @@ export HOME=$work BERTH_HOST=unix://$work/berth.sock DOCKER_HOST=unix://$work/cl
 machine=
 berth() { "$program" "$@"; }
 prints() { [[ $("${@:2}" 2>&1 | sort | xargs) == "$1" ]]; }
-says() { "${@:2}" 2>&1 | tee /dev/stderr | grep -qF "$1"; }
+says() { "${@:2}" 2>&1 | tee /dev/stderr | grep -F "$1"; }
 nodes() { docker node ls -q | xargs docker node inspect -f '{{.Description.Platform.Architecture}}:{{.Status.State}}'; }
 hosts_of() { docker service ps -f desired-state=running --format '{{.Node}} {{.CurrentState}}' "$1" | sed -n 's/ Running.*//p'; }
 task_of() { docker ps -qf "label=com.docker.swarm.service.name=$1"; }
@@ -55,7 +55,8 @@ check "an image is imported" berth import app.tar both
 tar -rf app.tar token
 check "and another" berth import app.tar native
 
-check "both hosts are ready" soon soon prints "aarch64:ready x86_64:ready" nodes
+check "the ARM joins" wait_for_boot grep -q 'a host has joined' log
+check "both hosts are ready" soon prints "aarch64:ready x86_64:ready" nodes
 if ((failed > 0)); then
     tail -n 30 log peer.log
     exit 1

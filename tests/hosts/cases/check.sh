@@ -72,14 +72,18 @@ make_image() {
     tar -C rootfs -cf app.tar .
 }
 
-# soon COMMAND...: retries for five minutes, however long an attempt takes.
-soon() {
-    deadline=$(($(date +%s) + 300))
+# within SECONDS PAUSE COMMAND...: retries until that time is over, however long an attempt takes.
+within() {
+    deadline=$(($(date +%s) + $1)) pause=$2
+    shift 2
     until "$@"; do
         [ "$(date +%s)" -lt "$deadline" ] || return 1
-        sleep 1
+        sleep "$pause"
     done
 }
+soon() { within 300 1 "$@"; }
+# An emulated machine on a busy host takes many minutes to boot.
+wait_for_boot() { within 900 3 "$@"; }
 
 finish() {
     if [ "$failed" -gt 0 ]; then
