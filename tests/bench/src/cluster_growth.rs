@@ -3,6 +3,7 @@
 //! All hosts share the machine's processors, so bytes and processor time carry over to real hosts, and durations only
 //! in part.
 
+mod deploys;
 mod testbed;
 mod usage;
 
@@ -11,6 +12,7 @@ use std::time::{Duration, Instant};
 use anyhow::ensure;
 use berth_harness::Berth;
 
+pub(crate) use self::deploys::check_levelling;
 use self::testbed::Testbed;
 use self::usage::{Cost, pause};
 use crate::delay::DelayedLink;

@@ -32,7 +32,7 @@ const SUBNET: &str = "10.238.0.0/16";
 const NETWORK_ADDRESS_POOL: &str = "base=10.240.0.0/14,size=24";
 
 /// The benchmarks that can be run individually.
-pub(crate) const BENCHMARK_NAMES: [&str; 9] = [
+pub(crate) const BENCHMARK_NAMES: [&str; 10] = [
     "containers",
     "networks",
     "keys",
@@ -41,6 +41,7 @@ pub(crate) const BENCHMARK_NAMES: [&str; 9] = [
     "tasks",
     "cold-start",
     "churn",
+    "deploys",
     "hosts",
 ];
 
@@ -60,6 +61,7 @@ pub(crate) fn run(parts: &[&str]) -> anyhow::Result<()> {
             "tasks" => cluster_growth::measure_tasks(&berth)?,
             "cold-start" => cluster_growth::measure_cold_start(&berth)?,
             "churn" => cluster_growth::measure_churn(&berth)?,
+            "deploys" => cluster_growth::check_levelling(&berth)?,
             "hosts" => cluster_growth::measure_hosts(&berth, neighbour_limit)?,
             _ => bail!("{part}: the parts are {}", BENCHMARK_NAMES.join(", ")),
         }
