@@ -89,7 +89,10 @@ async fn send_segments(mut local: impl AsyncRead + Unpin, mut peer: impl AsyncWr
 }
 
 /// Returns why no more segments arrive.
-pub(crate) async fn receive_segments(mut peer: impl AsyncRead + Unpin, mut local: impl AsyncWrite + Unpin) -> io::Error {
+pub(crate) async fn receive_segments(
+    mut peer: impl AsyncRead + Unpin,
+    mut local: impl AsyncWrite + Unpin,
+) -> io::Error {
     let mut buffer = vec![0; MAX_SEGMENT_BYTES];
     loop {
         match timeout(SILENCE_TIMEOUT, read_segment(&mut peer, &mut buffer)).await {

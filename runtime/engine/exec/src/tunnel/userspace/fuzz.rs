@@ -327,6 +327,10 @@ impl Network {
         if altered != datagram {
             self.expect_ignored(&altered);
         }
+
+        // If the original were held back, libFuzzer could learn it from the comparison above, and send it as a stranger.
+        let effects = self.receive(self.paths()[index], &datagram);
+        assert_eq!(effects.delivered, [packet], "a forgery has displaced the original");
     }
 
     /// A valid cookie takes only the peer's public key and a recorded handshake.
