@@ -39,7 +39,7 @@ pub fn check(input: &[u8]) {
 
     RUNTIME.block_on(async {
         let readings = read_requests(input, usize::MAX).await;
-        // The head is parsed anew after each read, so long inputs get longer reads.
+        // The head is parsed again after each read, so long inputs get longer reads.
         let split = read_requests(input, 1 + input.len() / 64).await;
         assert!(
             split

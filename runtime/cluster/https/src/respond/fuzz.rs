@@ -70,7 +70,7 @@ const LOGIN: &str = "YW5uOnNlY3JldA";
 const VISITOR: IpAddr = IpAddr::V4(Ipv4Addr::new(198, 51, 100, 7));
 const TRUSTED_PEER: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 0, 0, 1));
 
-/// The headers that the proxy writes anew for each hop.
+/// The headers that the proxy writes again for each hop.
 const REWRITTEN_HEADERS: [&str; 7] = [
     "connection",
     "content-length",

@@ -211,7 +211,7 @@ fn group_commit_acknowledges_all_writes_as_writers_finish() {
 }
 
 #[test]
-fn leases_are_kept_on_request_and_tell_registrations_from_other_keys() {
+fn keep_lease_keeps_an_apps_lease_but_not_an_engines() {
     let server = Server::start();
     let body = r#"{"writes": [
         {"action": "set", "key": "/_berth/leases/a", "ttl": 600},
