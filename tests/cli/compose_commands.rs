@@ -76,29 +76,20 @@ fn supports_commands_used_by_ci_scripts() {
     fixture.teardown();
 }
 
+/// A hook that works only once, such as `createdb`, must not keep its service down.
 #[test]
-fn a_failed_post_start_runs_again_at_the_next_up() {
+fn a_failed_post_start_leaves_its_container_running_and_a_restart_repeats_it() {
     let fixture = ComposeFixture::new();
     fixture.write_project_file(
         "compose.yaml",
         "services: {web: {image: app, command: sleep 1000, stop_signal: KILL, \
-         post_start: [{command: [sh, -c, 'echo -n x >> /runs; grep xxx /runs']}]}}",
+         post_start: [{command: [sh, -c, 'echo -n x >> /runs; grep xx /runs']}]}}",
     );
-    for _ in 0..2 {
-        let up = fixture.compose(&["up", "-d"]);
-        up.assert_fails("stopped, since its hook has failed: post_start");
-        assert_eq!(fixture.list_containers()[0]["State"], "exited");
-    }
-
-    for _ in 0..2 {
-        fixture.compose(&["up", "-d"]).ok();
-        assert_eq!(fixture.compose(&["exec", "-T", "web", "cat", "/runs"]).ok(), "xxx");
-    }
-
-    // A container that ran before its restart keeps running.
-    fixture.compose(&["exec", "-T", "web", "sh", "-c", ": > /runs"]).ok();
-    fixture.compose(&["restart"]).assert_fails("post_start");
+    fixture.compose(&["up", "-d"]).assert_fails("post_start");
     assert_eq!(fixture.list_containers()[0]["State"], "running");
+
+    fixture.compose(&["restart"]).ok();
+    assert_eq!(fixture.compose(&["exec", "-T", "web", "cat", "/runs"]).ok(), "xx");
     fixture.compose(&["down"]).ok();
     fixture.teardown();
 }

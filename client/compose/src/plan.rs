@@ -82,8 +82,6 @@ pub enum EngineCall {
         stage: Stage,
         /// The hooks.
         hooks: Vec<Hook>,
-        /// Whether they follow a restart. The container ran before, so their failure does not stop it.
-        follows_restart: bool,
     },
     /// Kills a container.
     Kill(String),
@@ -162,12 +160,10 @@ impl Plan {
         after: &[usize],
     ) -> Option<usize> {
         let hooks = Some(service?.hooks.at(stage)).filter(|hooks| !hooks.is_empty())?;
-        let is_restart = |step: &usize| matches!(self.steps[*step].call, EngineCall::Restart(_));
         let call = EngineCall::RunHooks {
             container: container.to_owned(),
             stage,
             hooks: hooks.to_vec(),
-            follows_restart: after.iter().any(is_restart),
         };
         Some(self.add(subject, call, after.to_vec()))
     }

@@ -203,12 +203,10 @@ impl PlanExecutor {
                 container,
                 stage,
                 hooks,
-                follows_restart,
             } => {
                 if let Err(failure) = self.run_hooks(&container, stage, &hooks).await {
                     match stage {
-                        Stage::PostStart if follows_restart => return Err(failure),
-                        Stage::PostStart => return Err(self.undo_start(&container, failure).await),
+                        Stage::PostStart => return Err(failure),
                         Stage::PreStop if self.may_run(&container).await => return Err(failure),
                         // A container that has exited meanwhile needs no stop.
                         Stage::PreStop => {}
@@ -230,19 +228,6 @@ impl PlanExecutor {
         }
 
         Ok(())
-    }
-
-    /// Stops a container whose `post_start` has failed, and adds the outcome to the `failure`. Nothing else records
-    /// that the hook is still due, so the next `up` or `start` would skip it in a running container.
-    async fn undo_start(&self, container: &str, failure: Failure) -> Failure {
-        let outcome = match ignore_not_found(self.client.stop(container, self.stop_timeout).await) {
-            Ok(()) => "stopped, since its hook has failed".to_owned(),
-            Err(error) => format!("its hook has failed, and it cannot be stopped ({error})"),
-        };
-        Failure {
-            code: failure.code,
-            error: failure.error.map(|error| error.context(outcome)),
-        }
     }
 
     /// Waits until the container has exited, and fails unless its code is 0.
