@@ -600,6 +600,11 @@ fn engine_with_writer(image: &str, command: &str) -> FakeEngine {
         let configs = &mut engine.resources.image_configs;
         configs.insert(image.to_owned(), serde_json::from_value(config).expect("a config"));
     }
+    for (image, directory) in [("postgres:18", "/var/lib/18"), ("postgres:tmp", "/tmp/data")] {
+        let config = serde_json::json!({ "Cmd": ["postgres"], "Env": [format!("PGDATA={directory}")] });
+        let configs = &mut engine.resources.image_configs;
+        configs.insert(image.to_owned(), serde_json::from_value(config).expect("a config"));
+    }
     engine
 }
 
@@ -621,6 +626,9 @@ fn renamed_database_is_recognized_with_another_image_or_command() {
         ("postgres:16", "postgres", "build: .", true),
         ("postgres:16", "postgres", "image: postgres, command: -c fsync=on", true),
         ("postgres:16", "-c fsync=on", "image: postgis", true),
+        ("postgres:18", "postgres", "image: 'postgres:18', command: -F", true),
+        // From 18 on, each version has a directory of its own.
+        ("postgres:17", "postgres", "image: 'postgres:18', command: -F", false),
         ("mysql:8", "mysqld", "image: mariadb", true),
         ("postgres:16", "postgres", on("a").as_str(), true),
         ("postgres:16", "postgres", on("b").as_str(), false),
@@ -664,24 +672,33 @@ fn renamed_database_is_recognized_with_another_image_or_command() {
 
 #[test]
 fn run_refuses_only_a_second_database_on_a_replicas_data() {
-    for (command, keys, change, fails) in [
-        ("postgres", "image: postgres", "", true),
+    for (command, keys, change, expected) in [
+        ("postgres", "image: postgres", "", "fails"),
+        ("postgres", "image: postgres", "server", "fails"),
+        ("postgres", "image: 'postgres:18'", "", "fails"),
         (
             "postgres",
-            "image: postgres, environment: [PGDATA=/var/lib/a]",
+            "image: 'postgres:tmp', environment: [PGDATA=/var/lib/a]",
             "",
-            true,
+            "fails",
         ),
-        ("-c fsync=on", "image: postgres, command: -c fsync=off", "", true),
-        ("postgres", "image: postgres", "command", false),
-        ("postgres", "image: postgres", "entrypoint", false),
-        ("postgres", "image: postgres", "directory", false),
-        ("postgres", "image: postgres", "volume", false),
-        ("postgres", "image: postgres", "stopped", false),
-        ("postgres", "image: postgres, command: sh", "", false),
-        ("sh", "image: postgres, command: sh", "", false),
-        ("serve", "image: app", "", false),
-        ("postgres", "image: postgres, environment: [PGDATA=/tmp/a]", "", false),
+        ("-c fsync=on", "image: postgres, command: -c fsync=off", "", "fails"),
+        ("postgres", "image: 'postgres:tmp'", "", "warns"),
+        ("postgres", "image: postgres, environment: [PGDATA=/tmp/a]", "", "warns"),
+        (
+            "redis-server /r.conf",
+            "image: redis, command: redis-server /r.conf",
+            "",
+            "warns",
+        ),
+        ("postgres", "image: postgres", "command", "runs"),
+        ("postgres", "image: postgres", "entrypoint", "runs"),
+        ("postgres", "image: postgres", "directory", "runs"),
+        ("postgres", "image: postgres", "volume", "runs"),
+        ("postgres", "image: postgres", "stopped", "runs"),
+        ("postgres", "image: postgres, command: sh", "", "runs"),
+        ("sh", "image: postgres, command: sh", "", "runs"),
+        ("serve", "image: app", "", "runs"),
     ] {
         let mut existing = engine_with_writer("postgres", command).resources;
         let mut project = project_with_writer("db", keys);
@@ -691,6 +708,7 @@ fn run_refuses_only_a_second_database_on_a_replicas_data() {
         };
         match change {
             "command" => options.command = vec!["postgres".to_owned(), "--version".to_owned()],
+            "server" => options.command = vec!["postgres".to_owned()],
             "entrypoint" => options.entrypoint = Some(vec!["sh".to_owned()]),
             "directory" => options.env = vec!["PGDATA=/var/lib/b".to_owned()],
             "volume" => options.volumes = vec!["other:/var/lib/".to_owned()],
@@ -701,8 +719,46 @@ fn run_refuses_only_a_second_database_on_a_replicas_data() {
         project.services.get_mut("db").unwrap().give_way_to(&options.volumes);
         let (_, request) = project.build_one_off_request(&existing, options.clone()).unwrap();
         let result = project.services["db"].check_second_writer(&options, &request, &existing, &[]);
-        assert_eq!(result.is_err(), fails, "{keys}, {change}: {result:?}");
+        let outcome = match &result {
+            Err(_) => "fails",
+            Ok(Some(_)) => "warns",
+            Ok(None) => "runs",
+        };
+        assert_eq!(outcome, expected, "{keys}, {change}: {result:?}");
     }
+}
+
+#[test]
+fn a_shared_bind_does_not_hide_the_warning_about_a_tasks_volume() {
+    let mut existing = engine_with_writer("app", "serve").resources;
+    let bind = serde_json::json!({ "Type": "bind", "Source": "/srv/dumps", "Destination": "/dumps", "RW": true });
+    let mut tasks = std::mem::take(&mut existing.containers);
+    tasks[0].mounts.insert(0, serde_json::from_value(bind).unwrap());
+
+    let project = load_project(
+        "services: {db: {image: app, volumes: ['/srv/dumps:/dumps', 'data:/var/lib']}}\nvolumes: {data: {}}",
+    );
+    let options = OneOffOptions {
+        service: "db".to_owned(),
+        ..OneOffOptions::default()
+    };
+    let (_, request) = project.build_one_off_request(&existing, options.clone()).unwrap();
+    let result = project.services["db"].check_second_writer(&options, &request, &existing, &tasks);
+    assert!(result.unwrap().is_some());
+}
+
+#[test]
+fn a_stopped_container_starts_only_after_its_removed_network_is_back() {
+    let text = "services: {db: {image: db}}";
+    let mut engine = engine_after_up(text);
+    "exited".clone_into(&mut engine.container("shop-db-1").state);
+    engine.resources.networks.clear();
+
+    let plan = load_project(text)
+        .plan_up(&engine.resources, &UpOptions::default())
+        .unwrap();
+    assert_eq!(format_steps(&plan), "Creating Network shop_default, Starting db-1");
+    assert_eq!(plan.steps[1].after, [0]);
 }
 
 #[test]

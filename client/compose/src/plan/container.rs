@@ -155,7 +155,7 @@ impl UpPlanner<'_> {
         self.warn_of_former_neighbours(service, container);
         let name = self.final_name(service, container).to_owned();
         let subject = format!("Container {name}");
-        let mut after = dependencies.to_vec();
+        let mut after = [dependencies, &self.resource_steps_of(service)].concat();
 
         if name != container_name_of(container) {
             let call = EngineCall::Rename {
@@ -272,16 +272,21 @@ impl UpPlanner<'_> {
             })
     }
 
+    /// The steps that create the networks and volumes of `service`.
+    fn resource_steps_of(&self, service: &Service) -> Vec<usize> {
+        let networks = service.networks.iter().map(|(key, _)| ("network", key.clone()));
+        let volumes = service.volumes.iter().map(|key| ("volume", key.clone()));
+        networks
+            .chain(volumes)
+            .filter_map(|key| self.resource_steps.get(&key).copied())
+            .collect()
+    }
+
     /// Adds steps that create a container and upload its configs and secrets. Returns the last step's index. It is
     /// created under the name `interim`, and shown under its final `name`.
     fn add_create_steps(&mut self, service: &Service, name: &str, interim: &str, request: CreateRequest) -> usize {
         let subject = format!("Container {name}");
-        let networks = service.networks.iter().map(|(key, _)| ("network", key.clone()));
-        let volumes = service.volumes.iter().map(|key| ("volume", key.clone()));
-        let mut after: Vec<usize> = networks
-            .chain(volumes)
-            .filter_map(|key| self.resource_steps.get(&key).copied())
-            .collect();
+        let mut after = self.resource_steps_of(service);
 
         // Create this container only after those whose namespaces, volumes or links it uses.
         let namespaces = service.shares.namespaces.iter().flatten();

@@ -75,22 +75,42 @@ impl Database {
         Self::parse(image, &words.join(" "))
     }
 
-    /// Whether `container` is the same server, and a new one with `env` and `host` would have its data directory.
-    /// Other mounts, such as a script or a volume for dumps, can be shared.
-    pub(super) fn shares_data(&self, env: &[String], host: &HostConfig, container: &ContainerSummary) -> bool {
-        if Self::of_container(container).as_ref() != Some(self) {
-            return false;
-        }
-
-        let from_env = env.iter().filter_map(|line| line.strip_prefix("PGDATA="));
+    /// Where it keeps its data, unless a configuration file says otherwise. A container's variables override its image's.
+    pub(super) fn directory<'a>(&'a self, env: &'a [String], defaults: Option<&'a ImageConfig>) -> &'a Path {
+        let of_image = defaults.into_iter().flat_map(|defaults| &defaults.env);
+        let from_env = env
+            .iter()
+            .chain(of_image)
+            .filter_map(|line| line.strip_prefix("PGDATA="));
         let mut chosen = self.paths.iter().map(String::as_str).chain(from_env);
-        let directory = chosen.find(|path| path.starts_with('/'));
-        let directory = Path::new(directory.unwrap_or(self.family.directory));
+        Path::new(
+            chosen
+                .find(|path| path.starts_with('/'))
+                .unwrap_or(self.family.directory),
+        )
+    }
+
+    /// Whether its image chooses an unusual directory. PostgreSQL's has one for each version from 18 on.
+    pub(super) fn has_directory_of_image(&self, defaults: Option<&ImageConfig>) -> bool {
+        self.paths.is_empty() && self.directory(&[], defaults) != Path::new(self.family.directory)
+    }
+
+    /// The volume or host path with `directory`, if `container` is the same server, and a new one with `host` would
+    /// have it too. Other mounts, such as a script or a volume for dumps, can be shared.
+    pub(super) fn shared_data<'a>(
+        &self,
+        directory: &Path,
+        host: &HostConfig,
+        container: &'a ContainerSummary,
+    ) -> Option<&'a String> {
+        if Self::of_container(container).as_ref() != Some(self) {
+            return None;
+        }
 
         let mounts = container.mounts.iter();
         let around = mounts.filter(|mount| directory.starts_with(&mount.destination));
-        let innermost = around.max_by_key(|mount| mount.destination.len());
-        innermost.is_some_and(|mount| source_in_common(host, mount).is_some())
+        let innermost = around.max_by_key(|mount| mount.destination.len())?;
+        source_in_common(host, innermost)
     }
 
     fn parse(image: &str, command: &str) -> Option<Self> {
@@ -119,6 +139,12 @@ pub(super) fn chooses_directory(env: &[String]) -> bool {
     env.iter().any(|line| line.starts_with("PGDATA="))
 }
 
+/// Whether `command` is a server's program, without any argument such as `--version`.
+pub(super) fn is_bare_server(command: &[String]) -> bool {
+    let is_server = |word: &str| FAMILIES.iter().any(|family| family.programs.contains(&file_name(word)));
+    matches!(command, [program] if is_server(program))
+}
+
 fn file_name(path: &str) -> &str {
     path.rsplit_once('/').map_or(path, |(_, name)| name)
 }
@@ -129,9 +155,11 @@ pub(super) fn base_name(image: &str) -> &str {
     name.split_once([':', '@']).map_or(name, |(name, _)| name)
 }
 
-/// A volume or host path that `container` and a new one with `host` would both write at the same target.
+/// A volume or host path that `container` and a new one with `host` would both write at the same target. Volumes
+/// come first, since a bind mostly has an app's code.
 pub(super) fn common_source<'a>(host: &HostConfig, container: &'a ContainerSummary) -> Option<&'a String> {
-    container.mounts.iter().find_map(|old| source_in_common(host, old))
+    let sources = container.mounts.iter().filter_map(|old| source_in_common(host, old));
+    sources.min_by_key(|source| source.starts_with('/'))
 }
 
 /// The source of `old`, if a new container with `host` would have it at the same target, and both could write it.

@@ -9,7 +9,7 @@ use berth_wire::message;
 use berth_wire::message::{Message, Remedy, shell_word};
 use berth_wire::ports::Ports;
 
-use super::databases::{Database, chooses_directory, common_source};
+use super::databases::{Database, chooses_directory, common_source, is_bare_server};
 use super::engine_state::{container_name_of, is_one_off, is_running, service_name_of};
 use super::{EngineCall, ExistingResources, Plan};
 use crate::definitions::ConfigOrSecretSource;
@@ -138,10 +138,10 @@ impl Service {
     }
 
     /// Checks a one-off container that would run the service's own command on the data of a replica. Returns a warning
-    /// if that is one of the `tasks`, and its program is unknown.
+    /// if they share a volume, and the replica is a database or one of the `tasks`.
     ///
     /// # Errors
-    /// If both would be the same database.
+    /// If both would be the same database, in the same directory.
     pub fn check_second_writer(
         &self,
         options: &OneOffOptions,
@@ -149,7 +149,8 @@ impl Service {
         existing: &ExistingResources,
         tasks: &[ContainerSummary],
     ) -> Result<Option<Message>> {
-        if !options.command.is_empty() || options.entrypoint.is_some() || chooses_directory(&options.env) {
+        let has_other_command = !options.command.is_empty() && !is_bare_server(&options.command);
+        if has_other_command || options.entrypoint.is_some() || chooses_directory(&options.env) {
             return Ok(None);
         }
 
@@ -162,19 +163,25 @@ impl Service {
         };
 
         let name = shell_word(&self.name);
-        let message = message!(
-            "{name} runs already, and two databases would corrupt {source}. To enter it instead: {}",
-            Remedy::new("compose exec").args([&self.name, "sh"])
-        );
-        let database = Database::of_config(&request.config, &self.image, existing.image_configs.get(&self.image));
-        if database.is_some_and(|own| own.shares_data(&request.config.env, &request.host_config, replica)) {
-            return Err(ComposeError::Usage(message));
+        let message = |source: &str| {
+            message!(
+                "{name} runs already, and two databases would corrupt {source}. To enter it instead: {}",
+                Remedy::new("compose exec").args([&self.name, "sh"])
+            )
+        };
+        let defaults = existing.image_configs.get(&self.image);
+        let database = Database::of_config(&request.config, &self.image, defaults);
+        if let Some(own) = &database {
+            let directory = own.directory(&request.config.env, defaults);
+            if let Some(data) = own.shared_data(directory, &request.host_config, replica) {
+                return Err(ComposeError::Usage(message(data)));
+            }
         }
 
-        // A bind mostly has an app's code.
+        // A configuration file may put a database's data on any volume. A bind mostly has an app's code.
         let is_volume = !source.starts_with('/');
         let is_task = tasks.iter().any(|task| task.id == replica.id);
-        Ok((is_task && is_volume).then_some(message))
+        Ok((is_volume && (is_task || database.is_some())).then(|| message(source)))
     }
 }
 

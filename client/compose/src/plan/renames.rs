@@ -89,7 +89,15 @@ impl Service {
             return false;
         }
 
-        let database = Database::of_config(&self.config, &self.image, existing.image_configs.get(&self.image));
-        database.is_some_and(|own| own.shares_data(&self.config.env, &self.host, container))
+        let defaults = existing.image_configs.get(&self.image);
+        let Some(own) = Database::of_config(&self.config, &self.image, defaults) else {
+            return false;
+        };
+        // The settings of another image are not at hand, so its directory is unknown.
+        if own.has_directory_of_image(defaults) && container.image != self.image {
+            return false;
+        }
+        let directory = own.directory(&self.config.env, defaults);
+        own.shared_data(directory, &self.host, container).is_some()
     }
 }
