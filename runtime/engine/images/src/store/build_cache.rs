@@ -1,6 +1,6 @@
 //! Build cache accounting and eviction.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
@@ -61,6 +61,60 @@ struct CacheMount {
 enum EvictionCandidate {
     Step(String),
     Directory(PathBuf, u64),
+}
+
+/// What the cached steps take, while some of them are removed. They share layers, so a step's own size does not say what
+/// its removal frees. Measuring all of them again after each would take minutes.
+struct StepUsage {
+    bytes: u64,
+    steps: usize,
+    /// The layers that no image has.
+    layers: BTreeMap<String, CachedLayer>,
+}
+
+struct CachedLayer {
+    size: u64,
+    /// How often the remaining steps refer to it.
+    uses: usize,
+}
+
+impl StepUsage {
+    fn measure(state: &super::State) -> Self {
+        let cache_only = state.cache_only_layers().into_iter();
+        let unused = |size: u64| CachedLayer { size, uses: 0 };
+        let mut layers = cache_only
+            .filter_map(|layer| Some((layer.clone(), unused(state.layers.get(layer)?.size))))
+            .collect_map();
+        for id in state.steps.values().flatten() {
+            if let Some(layer) = layers.get_mut(id) {
+                layer.uses += 1;
+            }
+        }
+
+        Self {
+            bytes: layers.values().map(|layer| layer.size).sum(),
+            steps: state.steps.len(),
+            layers,
+        }
+    }
+
+    /// The caller has held the store's write lock since [`Self::measure`].
+    fn remove_step(&mut self, store: &ImageStore, key: &str) -> io::Result<()> {
+        let Some(ids) = store.state().steps.get(key).cloned() else {
+            return Ok(());
+        };
+        store.remove_cached_step(key)?;
+
+        self.steps -= 1;
+        for id in &ids {
+            let Some(layer) = self.layers.get_mut(id) else { continue };
+            layer.uses -= 1;
+            if layer.uses == 0 {
+                self.bytes -= layer.size;
+            }
+        }
+        Ok(())
+    }
 }
 
 impl ImageStore {
@@ -175,15 +229,14 @@ impl ImageStore {
         let mut entries = self.list_build_cache()?;
         entries.sort_by_key(|entry| entry.last_used);
 
-        // Steps share layers, so an entry's size does not say what its removal frees.
-        let total_bytes = |mount_bytes: u64| self.step_cache_usage().0 + mount_bytes;
+        let mut usage = StepUsage::measure(&self.state());
         let mounts = entries.iter().filter(|entry| entry.is_cache_mount);
         let mut mount_bytes: u64 = mounts.map(|entry| entry.size).sum();
-        let bytes_before = total_bytes(mount_bytes);
+        let bytes_before = usage.bytes + mount_bytes;
 
         let mut keys = Vec::new();
         for entry in entries.into_iter().filter(should_prune) {
-            if keep_bytes > 0 && total_bytes(mount_bytes) <= keep_bytes {
+            if keep_bytes > 0 && usage.bytes + mount_bytes <= keep_bytes {
                 break;
             }
             if entry.is_cache_mount {
@@ -191,11 +244,11 @@ impl ImageStore {
                 mount_bytes -= self.remove_cache_mount(&path, entry.size).map_err(failed())?;
             } else {
                 let key = format!("sha256:{}", entry.id);
-                self.remove_cached_step(&key).map_err(failed())?;
+                usage.remove_step(self, &key).map_err(failed())?;
                 keys.push(key);
             }
         }
-        let freed_bytes = bytes_before.saturating_sub(total_bytes(mount_bytes));
+        let freed_bytes = bytes_before - (usage.bytes + mount_bytes);
 
         drop(write_guard);
         self.collect_garbage();
@@ -235,11 +288,10 @@ impl ImageStore {
         let mut mount_bytes: u64 = directories.iter().map(|directory| directory.size).sum();
 
         let _write_guard = self.lock_for_write();
-        let is_over_limit = |mount_bytes: u64| {
-            let (size, count) = self.step_cache_usage();
-            size + mount_bytes > limit || count > MAX_CACHED_STEPS
-        };
-        if !is_over_limit(mount_bytes) {
+        let mut usage = StepUsage::measure(&self.state());
+        let is_over_limit =
+            |usage: &StepUsage, mount_bytes: u64| usage.bytes + mount_bytes > limit || usage.steps > MAX_CACHED_STEPS;
+        if !is_over_limit(&usage, mount_bytes) {
             return Ok(());
         }
 
@@ -258,11 +310,11 @@ impl ImageStore {
         by_age.sort_by_key(|(used, _)| *used);
 
         for (_, candidate) in by_age {
-            if !is_over_limit(mount_bytes) {
+            if !is_over_limit(&usage, mount_bytes) {
                 break;
             }
             match candidate {
-                EvictionCandidate::Step(key) => self.remove_cached_step(&key)?,
+                EvictionCandidate::Step(key) => usage.remove_step(self, &key)?,
                 EvictionCandidate::Directory(path, size) => mount_bytes -= self.remove_cache_mount(&path, size)?,
             }
         }
@@ -323,6 +375,22 @@ mod tests {
         let oldest = store.prune_build_cache(entry_bytes, &|_| true);
         assert_eq!(oldest.unwrap(), (vec![a, b], 2 * entry_bytes));
         assert!(store.cached_step(&d).is_some());
+    }
+
+    #[test]
+    fn a_shared_layer_is_freed_with_its_last_step() {
+        let temp_dir = tempfile::tempdir().unwrap();
+        let store = ImageStore::open(&temp_dir.path().join("images")).unwrap();
+        let (first, newest) = (cache_step(&store, "a", 300), cache_step(&store, "b", 100));
+        let second = digest::sha256(b"the same layer");
+        let image = store.cached_step(&first).unwrap();
+        store.cache_steps(&[(second.clone(), image)]).unwrap();
+        set_last_used(&store.step_path(&first), 300);
+        set_last_used(&store.step_path(&second), 200);
+
+        let pruned = store.prune_build_cache(ENTRY_BYTES as u64, &|_| true);
+        assert_eq!(pruned.unwrap(), (vec![first, second], ENTRY_BYTES as u64));
+        assert!(store.cached_step(&newest).is_some());
     }
 
     #[test]

@@ -80,15 +80,6 @@ impl ImageStore {
         Ok(())
     }
 
-    /// Returns the size in bytes of the layers that only the cache references, and the number of cached steps.
-    #[must_use]
-    pub fn step_cache_usage(&self) -> (u64, usize) {
-        let state = self.state();
-        let cache_only = state.cache_only_layers();
-        let sizes = cache_only.iter().filter_map(|layer| state.layers.get(*layer));
-        (sizes.map(|layer| layer.size).sum(), state.steps.len())
-    }
-
     pub(super) fn remove_cached_step(&self, key: &str) -> io::Result<()> {
         match fs::remove_file(self.step_path(key)) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
