@@ -49,7 +49,7 @@ pub use extraction::{ExtractOptions, copy_tree, extract, extract_in_rootfs};
 pub use incoming::{IncomingImage, IncomingLayer};
 pub use outgoing::{OutgoingImage, OutgoingLayer};
 pub use permissions::ChmodSpec;
-pub use platform::{is_host_platform, parse_platform};
+pub use platform::{is_host_platform, manifest_for_host, parse_platform};
 pub use save_load::{LoadedImage, LoadedLayer, PreparedSave};
 pub use store::{
     BuildCacheEntry, BuildTempDir, BuiltLayer, ContainerLayers, ContainerUsingImage, Image, ImageHistoryEntry,

@@ -1,6 +1,6 @@
 //! Parses platform strings such as `linux/amd64`, `linux/x86_64`, `aarch64` and `linux/arm/v7`. No I/O.
 
-use berth_wire::oci::Platform;
+use berth_wire::oci::{Descriptor, Index, Platform};
 
 use crate::store::host_architecture;
 
@@ -61,6 +61,20 @@ pub fn is_host_platform(text: &str) -> bool {
     parse_platform(text).is_some_and(|found| found.os == "linux" && found.architecture == host_architecture())
 }
 
+/// The manifest for this host. Of several CPU variants it is the lowest, which every host of the architecture can run.
+#[must_use]
+pub fn manifest_for_host(index: &Index) -> Option<&Descriptor> {
+    let native = index.manifests.iter().filter_map(|manifest| {
+        let platform = manifest.platform.as_ref()?;
+        let (architecture, variant) = normalize_arch(&platform.architecture, &platform.variant);
+        (platform.os == "linux" && architecture == host_architecture()).then_some((variant, manifest))
+    });
+    let lowest = native.min_by(|(one, _), (other, _)| one.cmp(other));
+    lowest
+        .map(|(_, manifest)| manifest)
+        .or_else(|| index.for_platform(host_architecture()))
+}
+
 /// Normalizes an architecture and variant to OCI names, as containerd does.
 fn normalize_arch<'a>(arch: &'a str, variant: &str) -> (&'a str, String) {
     let (arch, variant) = match (arch, variant) {
@@ -81,6 +95,25 @@ fn normalize_arch<'a>(arch: &'a str, variant: &str) -> (&'a str, String) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_index_gives_its_lowest_variant() {
+        for (variants, expected) in [(&["v4", "", "v2"][..], ""), (&["v3", "v2"], "v2"), (&["v3"], "v3")] {
+            let manifest = |variant: &&str| Descriptor {
+                digest: (*variant).to_owned(),
+                platform: parse_platform("").map(|own| Platform {
+                    variant: (*variant).to_owned(),
+                    ..own
+                }),
+                ..Descriptor::default()
+            };
+            let index = Index {
+                manifests: variants.iter().map(manifest).collect(),
+                ..Index::default()
+            };
+            assert_eq!(manifest_for_host(&index).unwrap().digest, expected);
+        }
+    }
 
     #[test]
     fn platform_aliases_are_normalized() {

@@ -19,6 +19,7 @@ use crate::disk_space::check_free_space;
 use crate::error::{ArchiveError, ImageError};
 use crate::incoming::IncomingLayer;
 use crate::outgoing::OutgoingImage;
+use crate::platform::manifest_for_host;
 use crate::store::{Image, ImageStore, digest_hex, host_architecture};
 
 /// Maximum number of entries in an image archive.
@@ -506,7 +507,7 @@ fn list_manifests(members: &ExtractedArchive, index: &Index) -> Result<Vec<Archi
             continue;
         }
 
-        let native = inner.for_platform(host_architecture()).cloned();
+        let native = manifest_for_host(&inner).cloned();
         let native = native.ok_or_else(|| ImageError::NoMatchingPlatform(host_architecture().to_owned()))?;
         let bytes = members.blob(&native.digest)?;
         manifests.push(ArchivedManifest { bytes, names });

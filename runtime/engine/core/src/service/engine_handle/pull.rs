@@ -66,7 +66,7 @@ async fn manifest_for_host(repository: &Repository, name: &Reference, fetched: V
     if index.manifests.is_empty() {
         return Ok(fetched);
     }
-    let for_host = index.for_platform(host_architecture());
+    let for_host = berth_images::manifest_for_host(&index);
     let for_host =
         for_host.ok_or_else(|| berth_images::ImageError::NoMatchingPlatform(host_architecture().to_owned()))?;
     let for_host = repository.manifest(&for_host.digest).await;
