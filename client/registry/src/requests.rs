@@ -260,8 +260,9 @@ impl Repository {
                 .map_err(|_| RegistryError::unreachable(&describe_request(), "timed out waiting for a response"))?;
             let mut response = response.map_err(|error| RegistryError::unreachable(&describe_request(), error))?;
             // A challenge says where to send the password, which another host must not decide.
-            if has_left_host {
-                response.headers_mut().remove(WWW_AUTHENTICATE);
+            if has_left_host && response.headers_mut().remove(WWW_AUTHENTICATE).is_some() {
+                let challenger = url.host().unwrap_or_default().to_owned();
+                response.extensions_mut().insert(ForeignChallenge(challenger));
             }
             if !response.status().is_redirection() || !matches!(*method, Method::GET | Method::HEAD) {
                 return Ok(response);
@@ -303,6 +304,10 @@ impl Repository {
         request
     }
 }
+
+/// Marks the response of a redirect's target that has asked for a login, with that host's name.
+#[derive(Clone)]
+struct ForeignChallenge(String);
 
 /// Passes on a successful response, and converts any other to an error.
 async fn require_success(host: &str, response: Response<Incoming>) -> Result<Response<Incoming>, RegistryError> {
@@ -356,6 +361,10 @@ pub(crate) fn resolve_location(from: &Uri, to: &str) -> Option<Uri> {
 /// Converts an error response to an error, formatted as Docker does.
 pub(crate) async fn response_error(host: &str, response: Response<Incoming>) -> RegistryError {
     let status = response.status();
+    if let Some(ForeignChallenge(other)) = response.extensions().get() {
+        let reason = format!("it redirects to {other}, which wants a login of its own: use the image's name there");
+        return RegistryError::unexpected(host, reason);
+    }
 
     // Without a readable body, the message still has the status.
     let body = Limited::new(response.into_body(), MAX_ERROR_BODY_BYTES);

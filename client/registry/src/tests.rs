@@ -4,7 +4,7 @@ use std::io::{BufRead, BufReader, Write};
 use std::net::{SocketAddr, TcpListener};
 use std::sync::mpsc::{Receiver, channel};
 
-use crate::{Credentials, Registries, RegistryErrorKind, RegistryOptions, Repository};
+use crate::{Credentials, Registries, RegistryOptions, Repository};
 
 struct Server {
     address: SocketAddr,
@@ -73,7 +73,10 @@ async fn challenge_of_a_redirect_target_gets_no_password() {
     let registry = serve(move |_| (format!("307 Moved\r\nLocation: {location}"), ""));
 
     let error = repository_of(&registry).manifest("1").await.unwrap_err();
-    assert_eq!(error.kind(), RegistryErrorKind::Denied);
+    assert!(
+        error.to_string().contains("it redirects to 127.0.0.1, which"),
+        "{error}"
+    );
     assert_eq!(token_server.targets.try_iter().count(), 0);
 
     // The same challenge counts when it is the registry's own.
