@@ -150,14 +150,16 @@ fn builds_and_tied_containers_get_the_image_of_their_architecture() {
         })
     };
 
-    // Another architecture's base is the last resort.
-    assert_prints(&on_host2(&["build", "."]), 0, &["no host has it for s390x"]);
+    // Another architecture's base is the last resort. It is not from a registry, so none is asked.
+    let built = on_host2(&["build", "."]);
+    assert_prints(&built, 0, &["no host has it for s390x"]);
+    assert!(!format!("{built:?}").contains("pull"), "{built:?}");
     let foreign_base = import_for(&cluster, 1, "linux/s390x", &base);
 
     shop.compose("up -d").ok();
     expect_page("shop_web", "old", &[0, 1]);
     shop.write("page", "new");
-    on_host2(&["compose", "up", "-d"]).ok();
+    assert_prints(&on_host2(&["compose", "up", "-d"]), 0, &["so those hosts get no task"]);
     let tasks = expect_page("shop_web", "new", &[2]);
     on_host2(&["compose", "up", "-d"]).ok();
     cluster.expect_kept("shop_web", &tasks);

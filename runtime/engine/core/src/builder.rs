@@ -388,7 +388,11 @@ impl Builder {
         };
 
         let id = match self.fetch_shared(name).await? {
-            Some(SharedImage::Here { id }) => self.find_or_pull(&id, name, instruction).await?,
+            Some(SharedImage::Here { id }) => {
+                let id = self.find_or_pull(&id, name, instruction).await?;
+                self.warn_if_foreign(name, &id, "").await?;
+                id
+            }
             Some(SharedImage::Foreign { id }) => self.pull_or_fetch(name, &id).await?,
             None => self.find_or_pull(name, name, instruction).await?,
         };
@@ -428,27 +432,31 @@ impl Builder {
 
     /// The ID of `name` after a pull. If that fails, another architecture's image still serves for its files.
     async fn pull_or_fetch(&self, name: &str, foreign_id: &str) -> Result<String, Failure> {
-        let images = self.engine.images();
-        let (image, reason) = match self.pull(name).await {
-            Ok(()) => (images.find(name).await?, "nor does its registry".to_owned()),
+        let (id, detail) = match self.pull(name).await {
+            Ok(()) => {
+                let pulled = self.engine.images().find(name).await?;
+                (pulled.id, ", nor does its registry".to_owned())
+            }
             Err(error) => {
                 self.fetch_shared(foreign_id).await?;
-                (
-                    images.find(foreign_id).await?,
-                    format!("and its pull has failed: {error}"),
-                )
+                (foreign_id.to_owned(), format!(", and its pull has failed: {error}"))
             }
         };
+        self.warn_if_foreign(name, &id, &detail).await?;
+        Ok(id)
+    }
 
+    /// `detail` continues the warning's sentence.
+    async fn warn_if_foreign(&self, name: &str, id: &str, detail: &str) -> Result<(), Failure> {
         let own = berth_images::host_architecture();
-        if image.architecture != own {
-            let warning = format!(
-                "[Warning] Using {name} for {}, whose programs may not run here: no host has it for {own}, {reason}",
-                image.architecture
-            );
-            self.emit(BuildEvent::Note(warning)).await?;
+        let architecture = self.engine.images().find(id).await?.architecture;
+        if architecture.is_empty() || architecture == own {
+            return Ok(());
         }
-        Ok(image.id)
+        let warning = format!(
+            "[Warning] Using {name} for {architecture}, whose programs may not run here: no host has it for {own}{detail}"
+        );
+        self.emit(BuildEvent::Note(warning)).await
     }
 
     async fn pull(&self, name: &str) -> Result<(), Failure> {

@@ -23,7 +23,7 @@ pub enum BaseImage {
         /// The image's ID.
         id: String,
     },
-    /// Other hosts have the name, but only for another architecture. The image was not copied.
+    /// Other hosts have it from a registry, but only for another architecture. The image was not copied.
     Foreign {
         /// The image's ID.
         id: String,
@@ -189,6 +189,16 @@ impl Router {
         None
     }
 
+    /// Whether the registry of its name is where `image` is from. Otherwise a pull would give that name to a stranger's
+    /// image, as it would to one that the user has put on this host.
+    async fn may_pull_instead(self: &Arc<Self>, image: &Image, holder: &HostId) -> bool {
+        if *holder == self.identity.id {
+            return false;
+        }
+        let origin = self.origin_of(image, Some(holder)).await;
+        image.name.contains('@') || !origin.digests_for_tag(&image.name).is_empty()
+    }
+
     /// See [`crate::Cluster::fetch_image`].
     pub(crate) async fn fetch_image(self: &Arc<Self>, name: &str) -> Result<Option<BaseImage>, ClusterError> {
         let Some((mut image, mut host)) = self.resolve_image_and_host(name).await? else {
@@ -200,9 +210,10 @@ impl Router {
         if let Some(own) = own.filter(|own| may_have_variant(&image, own, &host_architectures(&view))) {
             match self.find_image_for(name, own).await {
                 Some(variant) => (image, host) = variant,
-                // A pull would take the name from an image that the user has put on this host.
-                None if host == self.identity.id => {}
-                None => return Ok(Some(BaseImage::Foreign { id: image.id })),
+                None if self.may_pull_instead(&image, &host).await => {
+                    return Ok(Some(BaseImage::Foreign { id: image.id }));
+                }
+                None => {}
             }
         }
 

@@ -70,7 +70,7 @@ pub enum SharedImage {
         /// The image's ID.
         id: String,
     },
-    /// The name exists only for another architecture. The image is copied if it is requested by its ID.
+    /// The name was pulled, but only for another architecture. The image is copied if it is requested by its ID.
     Foreign {
         /// The image's ID.
         id: String,

@@ -131,10 +131,7 @@ pub(super) async fn resolve(
     let mut images = match pinned {
         Some(id) => {
             let main = find_pinned(joined, name, id, found, service).await?;
-            let warning = later_build_warning(joined, &main, service).await;
-            let mut images = with_other_architectures(joined, main, pull).await;
-            images.warnings.extend(warning);
-            images
+            with_other_architectures(joined, main, pull).await
         }
         None => find_or_pull(joined, name, found, service, pull).await?,
     };
@@ -294,6 +291,10 @@ async fn find_variant(
     let (other, host) = later_deployed(&joined.store.snapshot(), &other).unwrap_or((other, Some(host)));
     let other_origin = joined.router.origin_of(&other, host.as_ref()).await;
     if !origin.pairs_with(&other_origin) {
+        warnings.push(message!(
+            "{name} for {architecture} is from other files or build settings, so those hosts get no task: deploy \
+             through one of them too"
+        ));
         return None;
     }
 
@@ -324,22 +325,6 @@ async fn later_build(joined: &JoinedHost, (main, holder): &ImageOnHost) -> Optio
         }
     }
     builds.into_iter().max_by_key(|(image, _)| image.tagged)
-}
-
-/// Warns if the client has pinned an image that is new to `service`, although there is a [`later_build`].
-async fn later_build_warning(joined: &JoinedHost, main: &ImageOnHost, service: Option<&Service>) -> Option<Message> {
-    let view = joined.store.snapshot();
-    let current = service.and_then(|service| view.services.revision(&service.current.revision));
-    if current.is_some_and(|current| images_of(current).any(|(image, _)| image.id == main.0.id)) {
-        return None;
-    }
-
-    let (later, _) = later_build(joined, main).await?;
-    Some(message!(
-        "{} has a later build for {} from other files, which is not deployed",
-        later.name,
-        later.architecture
-    ))
 }
 
 /// The architectures besides that of `main` for which a revision can have an image.
