@@ -380,19 +380,17 @@ impl Router {
         let route = self.ensure_volume(head, name, &request).await?;
 
         // If this fails, the key expires. By now it may be another request's.
-        if reserved_at.is_some() {
-            let only_own = DeleteOptions {
-                prev_index: reserved_at,
-                ..DeleteOptions::default()
-            };
-            drop(self.store.client.delete(&reservation_key(name), &only_own).await);
-        }
+        let only_own = DeleteOptions {
+            prev_index: Some(reserved_at),
+            ..DeleteOptions::default()
+        };
+        drop(self.store.client.delete(&reservation_key(name), &only_own).await);
         Ok(route)
     }
 
     /// Waits until no other request is creating a volume of this name, and makes later ones wait. Returns the
-    /// reservation's index, or `None` if a store with a majority takes no key, as on a full disk.
-    async fn reserve_volume_name(&self, name: &str) -> Result<Option<u64>, ClusterError> {
+    /// reservation's index.
+    async fn reserve_volume_name(&self, name: &str) -> Result<u64, ClusterError> {
         let key = reservation_key(name);
         let only_if_free = SetOptions {
             ttl: Some(RESERVATION_TTL.as_secs()),
@@ -405,9 +403,14 @@ impl Router {
         while Instant::now() < deadline {
             let own_id = self.identity.id.as_str();
             match self.store.client.set(&key, own_id, &only_if_free).await {
-                Ok(response) => return Ok(Some(response.event.node.modified_index)),
+                Ok(response) => return Ok(response.event.node.modified_index),
                 Err(error) if error.store_code() == Some(KEY_EXISTS) => sleep(RESERVATION_RETRY_INTERVAL).await,
-                Err(_) if has_failed_before => return Ok(None),
+                // A store that takes no key, as on a full disk, could not record the volume either.
+                Err(error) if has_failed_before => {
+                    return Err(ClusterError::unavailable(format!(
+                        "volume {name} is not created, since the cluster's store cannot record it: {error}"
+                    )));
+                }
                 // It may have met an election, so try again once there is a leader.
                 Err(_) => {
                     has_failed_before = true;
