@@ -32,6 +32,8 @@ const SEGMENT_SLACK_BYTES: usize = 64 << 10;
 pub(super) struct Reclaimer {
     /// The estimate of the next snapshot at the last check, in bytes.
     next_snapshot_bytes: u64,
+    /// That estimate when the snapshot in progress began. Later deletes do not make it smaller.
+    started_snapshot_bytes: u64,
     /// Whether the next snapshot is so far from fitting that the log may take its space.
     is_snapshot_out_of_reach: bool,
     /// Whether a snapshot was brought forward, and has not been saved yet.
@@ -50,12 +52,29 @@ pub(super) struct Reclaimer {
 }
 
 impl Reclaimer {
+    fn set_estimate(&mut self, bytes: u64, is_taking_snapshot: bool) {
+        self.next_snapshot_bytes = bytes;
+        if !is_taking_snapshot {
+            self.started_snapshot_bytes = bytes;
+        }
+    }
+
+    /// How much the WAL must leave to the snapshot in progress, or else to the next.
+    fn held_bytes(&self) -> u64 {
+        if self.is_snapshot_out_of_reach {
+            return 0;
+        }
+        self.next_snapshot_bytes.max(self.started_snapshot_bytes)
+    }
+
     pub(super) fn on_snapshot_done(&mut self, is_saved: bool, now: Millis) {
+        // Writes fail during a delay, and a failure says little about a state that is much smaller by now.
+        let has_shrunk = self.next_snapshot_bytes + SNAPSHOT_SPACE_STEP_BYTES <= self.started_snapshot_bytes;
         if is_saved {
             self.owes_snapshot = false;
             self.retry_at = 0;
             self.retry_delay = 0;
-        } else {
+        } else if !has_shrunk {
             self.back_off(now);
         }
     }
@@ -95,7 +114,8 @@ impl EventLoop {
         if !(is_tick || has_finished || has_changed || self.free_space.is_reclaiming()) {
             return;
         }
-        self.reclaimer.next_snapshot_bytes = next_snapshot_bytes;
+        self.reclaimer
+            .set_estimate(next_snapshot_bytes, self.replica.is_taking_snapshot());
 
         // Followers get their entries from memory, so only the snapshots decide what the disk keeps.
         self.effects.compact_log(u64::MAX);
@@ -106,12 +126,7 @@ impl EventLoop {
         disk.snapshots().set_throttle_disabled(!self.free_space.is_available());
 
         let is_idle = !is_busy && !self.start_reclaim_step(now);
-        let held = if self.reclaimer.is_snapshot_out_of_reach {
-            0
-        } else {
-            next_snapshot_bytes
-        };
-        self.effects.disk().hold_for_snapshot(held);
+        self.effects.disk().hold_for_snapshot(self.reclaimer.held_bytes());
         self.report_exhaustion(is_idle);
     }
 
@@ -233,6 +248,28 @@ impl EventLoop {
         } else if is_available && self.reclaimer.has_warned {
             self.reclaimer.has_warned = false;
             tracing::info!(%dir, "disk space is available again");
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_snapshot_keeps_its_space_while_keys_are_deleted_and_is_then_retried_at_once() {
+        const NOW: Millis = 5_000;
+        // MiB: the state when the snapshot begins and when it fails, and the space that the log must leave meanwhile.
+        for (before, after, held, is_delayed) in [(80, 18, 80, false), (80, 80, 80, true), (18, 80, 80, true)] {
+            let mut reclaimer = Reclaimer::default();
+            reclaimer.set_estimate(before << 20, false);
+            reclaimer.set_estimate(after << 20, true);
+            assert_eq!(reclaimer.held_bytes(), held << 20);
+
+            reclaimer.on_snapshot_done(false, NOW);
+            assert_eq!(reclaimer.retry_at > NOW, is_delayed, "{before} to {after}");
+            reclaimer.set_estimate(after << 20, false);
+            assert_eq!(reclaimer.held_bytes(), after << 20);
         }
     }
 }
