@@ -284,6 +284,20 @@ fn exec_cannot_be_used_to_escape() {
     bench.finish();
 }
 
+/// A terminal may deliver a line in several reads, and so in several frames.
+fn stdout_of_frames(mut stream: &[u8]) -> Vec<u8> {
+    let mut output = Vec::new();
+    while !stream.is_empty() {
+        let [1, 0, 0, 0, 0, 0, 0, length, rest @ ..] = stream else {
+            panic!("no short frame of stdout: {stream:?}");
+        };
+        let (payload, later) = rest.split_at(usize::from(*length));
+        output.extend_from_slice(payload);
+        stream = later;
+    }
+    output
+}
+
 /// Minimal clients skip the connection upgrade, read the response to EOF and then query the exit code. `Tty`
 /// in the start request selects raw or multiplexed framing.
 #[test]
@@ -295,10 +309,10 @@ fn exec_without_upgrade_gets_eof_and_requested_framing() {
     let post =
         |target: &str, body: &Value| request_unix(&socket, "POST", target, &json, body.to_string().as_bytes()).unwrap();
     for (create_tty, start_tty, expected) in [
-        (false, false, "\x01\0\0\0\0\0\0\x03hi\n"),
+        (false, false, "hi\n"),
         (false, true, "hi\n"),
         (true, true, "hi\r\n"),
-        (true, false, "\x01\0\0\0\0\0\0\x04hi\r\n"),
+        (true, false, "hi\r\n"),
     ] {
         for code in 0..10 {
             let script = format!("echo hi; exit {code}");
@@ -307,9 +321,14 @@ fn exec_without_upgrade_gets_eof_and_requested_framing() {
             let exec = exec["Id"].as_str().unwrap();
             let start = json!({"Detach": false, "Tty": start_tty});
             let response = post(&format!("/exec/{exec}/start"), &start);
+            let output = if start_tty {
+                response.body
+            } else {
+                stdout_of_frames(&response.body)
+            };
             assert_eq!(
-                response.text(),
-                expected,
+                output,
+                expected.as_bytes(),
                 "created with {create_tty}, started with {start_tty}"
             );
             let state = request_unix(&socket, "GET", &format!("/exec/{exec}/json"), &[], b"").unwrap();

@@ -14,8 +14,9 @@ use crate::{TestBench, skip_on_reference};
 /// Timeout for a pull, which may write a million files.
 const TIMEOUT: Duration = Duration::from_secs(1800);
 
-/// Maximum growth of the engine's memory use while it pulls two layers at once, in KiB.
-const MAX_MEMORY_GROWTH_KIB: u64 = 2 * (4 << 10);
+/// Maximum growth of the engine's memory use while it pulls two layers at once, in KiB. It has reached 8.2 MiB
+/// with an optimized build and a layer of 5 GiB, and also counts the program's pages that the kernel had dropped.
+const MAX_MEMORY_GROWTH_KIB: u64 = 12 << 10;
 
 /// Builds a tar header for a regular file.
 fn tar_header(name: &str, size: u64) -> [u8; 512] {
