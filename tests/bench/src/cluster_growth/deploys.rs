@@ -20,6 +20,8 @@ const HOSTS: u8 = 3;
 const SAMPLES: u32 = 30;
 /// The store's log in memory takes up to 180 deploys to fill, which must be over within the middle third.
 const MIN_DEPLOYS: u32 = 300;
+/// Unused copies of binds pile up for as long as 80 minutes, which must also be over within the middle third.
+const MINUTES: u32 = 125;
 /// Lets the hosts remove what a deploy has superseded, and close its connections.
 const SETTLE_TIME: Duration = Duration::from_secs(3);
 const PORT: u16 = 8080;
@@ -57,11 +59,13 @@ struct Run {
     bed: Testbed,
     stack: Project,
     started: Instant,
+    /// From the start of one deploy to that of the next, unless the run is behind.
+    interval: Duration,
     deploys: u32,
 }
 
 impl Run {
-    fn start(berth: &Berth) -> anyhow::Result<Self> {
+    fn start(berth: &Berth, interval: Duration) -> anyhow::Result<Self> {
         let mut bed = Testbed::start(berth, HOSTS);
         bed.grow_to(HOSTS)?;
         let stack = Project::new(&bed.hosts, "shop", STACK);
@@ -70,12 +74,14 @@ impl Run {
             bed,
             stack,
             started: Instant::now(),
+            interval,
             deploys: 0,
         })
     }
 
     /// Changes the image, the copy and the secret.
     fn deploy(&mut self) -> anyhow::Result<()> {
+        pause((self.interval * self.deploys).saturating_sub(self.started.elapsed()));
         self.deploys += 1;
         for name in ["web/index.html", "assets/index.html", "token"] {
             self.stack.write(name, &self.deploys.to_string());
@@ -125,8 +131,9 @@ pub(crate) fn check_levelling(berth: &Berth) -> anyhow::Result<()> {
         deploys >= MIN_DEPLOYS,
         "BERTH_BENCH_DEPLOYS must be at least {MIN_DEPLOYS}"
     );
+    let minutes: u32 = parse_env_var("BERTH_BENCH_MINUTES").unwrap_or(MINUTES);
     println!("# deploys: {deploys} times a new image, copy and secret for a job and 3 replicas, on three hosts");
-    let mut run = Run::start(berth)?;
+    let mut run = Run::start(berth, Duration::from_secs(60) * minutes / deploys)?;
     while run.deploys + 1 < deploys / SAMPLES {
         run.deploy()?;
     }
