@@ -104,7 +104,9 @@ fn run_test(suites: &GoTestBinaries, name: &str) -> CommandOutput {
 
 fn did_go_test_pass(name: &str, finished: &CommandOutput) -> bool {
     // The suite does not wait for each etcdctl, and on a busy machine then finds its own reader of that terminal.
-    let has_own_leak = finished.stderr.contains("Too many goroutines running after all test(s)");
+    let has_own_leak = finished
+        .stderr
+        .contains("Too many goroutines running after all test(s)");
     (finished.code == 0 || has_own_leak) && finished.stdout.contains(&format!("--- PASS: {name} "))
 }
 
