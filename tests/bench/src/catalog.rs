@@ -122,7 +122,7 @@ impl Host {
 }
 
 /// `BERTH_BENCH_CONSUL`, or else a Consul that is installed beside this program on first use.
-fn consul_program() -> anyhow::Result<PathBuf> {
+pub(crate) fn consul_program() -> anyhow::Result<PathBuf> {
     if let Some(program) = std::env::var_os("BERTH_BENCH_CONSUL") {
         return Ok(program.into());
     }

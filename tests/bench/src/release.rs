@@ -2,6 +2,7 @@
 
 mod stores;
 
+use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::Instant;
 
@@ -77,7 +78,9 @@ pub(crate) fn run(names: &[&str]) -> anyhow::Result<()> {
         "Binary: {}",
         Berth::new(crate::berth_program()?).run(&["--version"]).ok()
     );
-    println!("Peers: {}", describe_peers());
+    // The parts have no network, so they could not install it. Without it, only `kv` fails.
+    let consul = catalog::consul_program().unwrap_or_default();
+    println!("Peers: {}", describe_peers(&consul));
     println!("Machine: {}", describe_machine()?);
     let mut failed = Vec::new();
     for (number, (name, rounds, _)) in (0..).zip(parts) {
@@ -125,7 +128,7 @@ pub(crate) fn run_part(name: &str) -> anyhow::Result<()> {
 }
 
 /// A missing peer fails only the parts that need it.
-fn describe_peers() -> String {
+fn describe_peers(consul: &Path) -> String {
     let plugin = |name: &str| Command::new(reference_client_path(&format!("{PLUGIN_DIR}/docker-{name}")));
     let mut shell = Command::new("sh");
     shell.arg("-c");
@@ -144,6 +147,7 @@ fn describe_peers() -> String {
         ("Caddy", Command::new(conda_program("caddy")), "version"),
         ("Traefik", Command::new(conda_program("traefik")), "version"),
         ("nginx", shell, "nginx -v 2>&1 | tr / ' '"),
+        ("Consul", Command::new(consul), "version"),
     ];
     let versions = peers.map(|(name, mut command, argument)| {
         let version = printed_version(command.arg(argument));
