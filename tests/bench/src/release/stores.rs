@@ -1,7 +1,7 @@
 //! The rows about watches and the loss of a leader.
 
 use anyhow::Context;
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process, waitid};
 
 use crate::cluster::{measure_downtime, wait_until_stable};
 use crate::fanout::measure_watch_fanout;
@@ -13,7 +13,13 @@ use crate::v3::measure_watch_events;
 fn lose_leader(stores: &mut Stores, side: usize, signal: Signal) -> anyhow::Result<f64> {
     let (Leader { index, process, .. }, clients) = (stores.leader(side), stores.clients(side));
     let process = Pid::from_raw(process.try_into()?).context("the leader has no process")?;
-    let send = || kill_process(process, signal).expect("the leader runs");
+    let send = || {
+        kill_process(process, signal).expect("the leader runs");
+        // Until its last thread has stopped, the leader could still acknowledge the next write.
+        if signal == Signal::STOP {
+            waitid(WaitId::Pid(process), WaitIdOptions::STOPPED).expect("the leader is a child");
+        }
+    };
     let downtime = measure_downtime(&clients, index, send)?;
     stores.restart(side, index);
     wait_until_stable(&clients, index)?;
