@@ -1,10 +1,10 @@
 //! A volume or image name refers to the same object on all hosts.
 
-use berth_harness::{CommandOutput, DockerCli, Registry, Scratch, until};
+use berth_harness::{CommandOutput, DockerCli, Hosts, Registry, Scratch, need_root, until};
 
 use crate::{
-    TIMEOUT, cluster_docker_cli, container_host_index, expect_berth_why_contains, run_sleep_container, start_cluster,
-    wait_until_host_is_lost,
+    TIMEOUT, berth, cluster_docker_cli, container_host_index, expect_berth_why_contains, run_sleep_container,
+    start_cluster, store_request, wait_until_host_is_lost,
 };
 
 fn run_with_data_volume(docker: &DockerCli, flags: &[&str], script: &str) -> CommandOutput {
@@ -84,6 +84,31 @@ fn simultaneous_creates_make_one_volume() {
         let has_volume = |host_index: &u8| hosts.docker(*host_index)[0].run(&["volume", "inspect", name]).code == 0;
         assert_eq!((0..2).filter(has_volume).count(), 1, "{name}");
     }
+}
+
+#[test]
+fn no_volume_is_created_while_the_store_cannot_reserve_its_name() {
+    need_root();
+    let hosts = Hosts::start_with_disks(&berth(), 1);
+    hosts.join_all();
+    let docker = cluster_docker_cli(&hosts, 0);
+
+    // That leaves a few blocks, which would do for a volume.
+    hosts.set_free_space(0, 0);
+    let value = format!("value={}", "x".repeat(100_000));
+    until("a refused write", TIMEOUT, || {
+        let response = store_request(&hosts, 0, "PUT", "/v2/keys/large", &value);
+        response.is_none().then_some(())
+    });
+    docker
+        .run(&["volume", "create", "data"])
+        .assert_fails("volume data is not created");
+    assert_eq!(hosts.docker(0)[0].ok(&["volume", "ls", "-q"]), "");
+
+    hosts.set_free_space(0, 4_000);
+    until("the volume", TIMEOUT, || {
+        (docker.run(&["volume", "create", "data"]).code == 0).then_some(())
+    });
 }
 
 #[test]
