@@ -202,7 +202,11 @@ async fn cluster_settings(
         version: VERSION.to_owned(),
         host_name: hostname(),
         services: services_directory(&host.prefix),
-        client_ports: ClientPorts::new(&store.client_listen, &tls.client_listen, tls.client.require_client_cert),
+        client_ports: ClientPorts::new(
+            &store.client_listen,
+            &tls.client_listen,
+            tls.client.trusted_ca.is_some(),
+        ),
         peer_port: store
             .peer_listen
             .iter()

@@ -298,7 +298,6 @@ fn configure_member(config: &mut NodeConfig, settings: MemberSettings, store: &I
         cert: Some(identity.clone()),
         key: Some(identity),
         trusted_ca: Some(ca_file),
-        require_client_cert: true,
         protocol: TlsProtocol::new("", "TLS1.3", "")?,
         skip_san_verification: true,
         peer_server_name: Some(certificate_name),

@@ -134,7 +134,6 @@ fn client_auth_flags_for_port(prefix: &str, crl: &str, fixture: &Fixture, cn: Op
         (crl, &crl_path),
     ];
     let mut flags = file_flags(&files);
-    flags.push(format!("--{prefix}client-cert-auth"));
     if let Some(cn) = cn {
         let flag = if prefix.is_empty() { "client-" } else { prefix };
         flags.push(format!("--{flag}cert-allowed-cn={cn}"));
@@ -209,19 +208,27 @@ fn allowed_hostname_flags_check_the_san() {
 }
 
 #[test]
-fn legacy_ca_file_requires_client_certs_but_trusted_ca_file_alone_does_not() {
+fn a_trusted_ca_demands_certificates_whose_names_are_users_only_on_request() {
     let fixture = Fixture::new();
+    let test_ca = &fixture.test_ca;
+    let root = test_ca.sign("root", "root", &[], CertUsage::Client, VALID_YEARS);
     let pair: [(&str, &Path); 2] = [("cert-file", &fixture.good.cert), ("key-file", &fixture.good.key)];
-    let flags_with = |name: &str| [file_flags(&pair), file_flags(&[(name, &fixture.test_ca.pem)])].concat();
-    let lenient = Member::start(&fixture.scratch, "open", &flags_with("trusted-ca-file"));
-    let response = curl(&fixture.test_ca.pem, None, &[&lenient.url("/version")]);
-    assert_eq!(curl_http_status(&response), "200");
-    lenient.wait_log("--client-cert-auth");
-    let strict = Member::start(&fixture.scratch, "closed", &flags_with("ca-file"));
-    let url = strict.url("/version");
-    assert_eq!(curl_http_status(&curl(&fixture.test_ca.pem, None, &[&url])), "000");
-    assert_eq!(
-        curl_http_status(&curl(&fixture.test_ca.pem, Some(&fixture.good), &[&url])),
-        "200"
-    );
+
+    for (flag, status_as_root) in [("trusted-ca-file", "401"), ("ca-file", "200")] {
+        let flags = [file_flags(&pair), file_flags(&[(flag, &test_ca.pem)])].concat();
+        let member = Member::start(&fixture.scratch, flag, &flags);
+        let status = |client_cert, path: &str, args: &[&str]| {
+            let url = member.url(path);
+            let response = curl(&test_ca.pem, client_cert, &[args, &[&url]].concat());
+            curl_http_status(&response).to_owned()
+        };
+
+        assert_eq!(status(None, "/version", &[]), "000", "{flag}");
+        let user = ["-XPUT", "-d", r#"{"user":"root","password":"pw"}"#];
+        assert_eq!(status(Some(&root), "/v2/auth/users/root", &user), "201");
+        assert_eq!(status(Some(&root), "/v2/auth/enable", &["-XPUT"]), "200");
+
+        assert_eq!(status(Some(&root), "/v2/auth/users", &[]), status_as_root, "{flag}");
+        assert_eq!(status(Some(&root), "/v2/auth/users", &["-u", "root:pw"]), "200");
+    }
 }

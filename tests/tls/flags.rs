@@ -32,8 +32,12 @@ fn invalid_flag_cases(test_ca: &TestCa) -> Vec<(String, &'static str)> {
             "--client-cert-auth: it has no effect without --cert-file",
         ),
         (
-            format!("{client_flags} --trusted-ca-file={ca} --client-crl-file={ca}"),
-            "--client-crl-file: it has no effect without --client-cert-auth",
+            format!("{client_flags} --client-crl-file={ca}"),
+            "--client-crl-file: it has no effect without --trusted-ca-file",
+        ),
+        (
+            format!("--trusted-ca-file={ca}"),
+            "--trusted-ca-file: it has no effect without --cert-file",
         ),
         (
             format!("{client_flags} --trusted-ca-file={ca} --ca-file={ca}"),

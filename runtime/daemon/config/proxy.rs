@@ -187,7 +187,7 @@ fn tls_settings(flags: &GatewayTlsFlags) -> anyhow::Result<ProxyTls> {
             cert: flags.cert_file,
             key: flags.key_file,
             trusted_ca: flags.trusted_ca_file,
-            require_client_cert: flags.client_cert_auth,
+            client_cert_auth: flags.client_cert_auth,
             crl: flags.client_crl_file,
             protocol: protocol.clone(),
             ..TlsSettings::default()

@@ -16,8 +16,8 @@ pub(crate) struct ListenerTlsFlags {
     pub(crate) cert: Option<PathBuf>,
     pub(crate) key: Option<PathBuf>,
     pub(crate) trusted_ca: Option<PathBuf>,
-    pub(crate) require_client_cert: bool,
-    /// The legacy `--ca-file`, which sets the trusted CA and requires client certificates.
+    pub(crate) client_cert_auth: bool,
+    /// The legacy `--ca-file`, which stands for the two fields above.
     pub(crate) ca: Option<PathBuf>,
     pub(crate) crl: Option<PathBuf>,
     pub(crate) allowed_cn: Vec<String>,
@@ -69,7 +69,7 @@ impl ListenerTlsFlags {
                 "{flag_prefix}ca-file: cannot be combined with {flag_prefix}trusted-ca-file"
             ));
         }
-        let require_client_cert = self.require_client_cert || self.ca.is_some();
+        let client_cert_auth = self.client_cert_auth || self.ca.is_some();
         let trusted_ca = self.trusted_ca.or(self.ca);
 
         let mut cert = self.cert;
@@ -79,7 +79,7 @@ impl ListenerTlsFlags {
                 (cert.is_some(), "cert-file"),
                 (key.is_some(), "key-file"),
                 (trusted_ca.is_some(), "trusted-ca-file"),
-                (require_client_cert, "client-cert-auth"),
+                (client_cert_auth, "client-cert-auth"),
             ];
             if let Some((_, name)) = conflicts.into_iter().find(|(is_given, _)| *is_given) {
                 return Err(format!(
@@ -96,7 +96,7 @@ impl ListenerTlsFlags {
             cert,
             key,
             trusted_ca,
-            require_client_cert,
+            client_cert_auth,
             crl: self.crl,
             allowed_cn: self.allowed_cn,
             allowed_hostname: self.allowed_hostname,
@@ -117,7 +117,7 @@ pub(crate) fn client_and_peer(flags: &TlsFlags) -> Result<(ListenerTlsFlags, Lis
         cert: flags.cert_file,
         key: flags.key_file,
         trusted_ca: flags.trusted_ca_file,
-        require_client_cert: flags.client_cert_auth,
+        client_cert_auth: flags.client_cert_auth,
         ca: flags.ca_file,
         crl: flags.client_crl_file,
         allowed_cn: flags.client_cert_allowed_cn,
@@ -131,7 +131,7 @@ pub(crate) fn client_and_peer(flags: &TlsFlags) -> Result<(ListenerTlsFlags, Lis
         cert: flags.peer_cert_file,
         key: flags.peer_key_file,
         trusted_ca: flags.peer_trusted_ca_file,
-        require_client_cert: flags.peer_client_cert_auth,
+        client_cert_auth: flags.peer_client_cert_auth,
         ca: flags.peer_ca_file,
         crl: flags.peer_crl_file,
         allowed_cn: flags.peer_cert_allowed_cn,
@@ -192,9 +192,9 @@ mod tests {
             check(ListenerKind::Peers, both),
             Err("--peer-ca-file: cannot be combined with --peer-trusted-ca-file".to_owned())
         );
-        let auto = |require_client_cert, cert| ListenerTlsFlags {
+        let auto = |client_cert_auth, cert| ListenerTlsFlags {
             auto: true,
-            require_client_cert,
+            client_cert_auth,
             cert,
             ..ListenerTlsFlags::default()
         };
@@ -213,6 +213,6 @@ mod tests {
             ..ListenerTlsFlags::default()
         };
         let old = check(ListenerKind::Clients, old).expect("settings");
-        assert!(old.require_client_cert && old.trusted_ca == file());
+        assert!(old.client_cert_auth && old.trusted_ca == file());
     }
 }

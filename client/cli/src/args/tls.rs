@@ -31,10 +31,10 @@ pub struct TlsFlags {
     /// Private key of --cert-file, PEM
     #[arg(long, env, value_name = "FILE")]
     pub key_file: Option<PathBuf>,
-    /// CA bundle for verifying client certificates, PEM; certificates stay optional without --client-cert-auth
+    /// CA bundle, PEM; every client needs a certificate that it has signed
     #[arg(long, env, value_name = "FILE")]
     pub trusted_ca_file: Option<PathBuf>,
-    /// Require a client certificate signed by --trusted-ca-file
+    /// Take the common name of a client's certificate as its user; needs --trusted-ca-file
     #[arg(long, env)]
     pub client_cert_auth: bool,
     /// Legacy shorthand for --trusted-ca-file with --client-cert-auth
@@ -58,10 +58,10 @@ pub struct TlsFlags {
     /// Private key of --peer-cert-file, PEM
     #[arg(long, env, value_name = "FILE")]
     pub peer_key_file: Option<PathBuf>,
-    /// CA bundle for verifying peer certificates, PEM
+    /// CA bundle, PEM; every peer needs a certificate that it has signed
     #[arg(long, env, value_name = "FILE")]
     pub peer_trusted_ca_file: Option<PathBuf>,
-    /// Require a certificate signed by --peer-trusted-ca-file from every peer
+    /// Accepted as in etcd; --peer-trusted-ca-file alone requires certificates
     #[arg(long, env)]
     pub peer_client_cert_auth: bool,
     /// Legacy shorthand for --peer-trusted-ca-file with --peer-client-cert-auth
@@ -110,10 +110,10 @@ pub struct GatewayTlsFlags {
     /// Private key of --cert-file, PEM
     #[arg(long, env, value_name = "FILE")]
     pub key_file: Option<PathBuf>,
-    /// CA bundle for verifying client certificates, PEM; certificates stay optional without --client-cert-auth
+    /// CA bundle, PEM; every client needs a certificate that it has signed
     #[arg(long, env, value_name = "FILE")]
     pub trusted_ca_file: Option<PathBuf>,
-    /// Require a client certificate signed by --trusted-ca-file
+    /// Accepted as in etcd; --trusted-ca-file alone requires certificates
     #[arg(long, env)]
     pub client_cert_auth: bool,
     /// Certificate revocation lists for clients: one or more in PEM, or one in DER

@@ -42,10 +42,10 @@ pub struct TlsSettings {
     pub cert: Option<PathBuf>,
     /// PEM file with the private key.
     pub key: Option<PathBuf>,
-    /// PEM file with the trusted CAs.
+    /// PEM file with the trusted CAs. Every client must then present a certificate that one of them has signed.
     pub trusted_ca: Option<PathBuf>,
-    /// Require a client certificate signed by a trusted CA.
-    pub require_client_cert: bool,
+    /// Whether a client certificate's common name is a user.
+    pub client_cert_auth: bool,
     /// Revocation lists: several in PEM or one in DER. If set, certificates from a CA with no list are rejected.
     pub crl: Option<PathBuf>,
     /// Allowed certificate common names; empty allows all.
@@ -76,7 +76,7 @@ pub(crate) enum Setting {
     Cert,
     Key,
     TrustedCa,
-    RequireClientCert,
+    ClientCertAuth,
     Crl,
     AllowedCn,
     AllowedHostname,
@@ -90,7 +90,7 @@ impl Port {
             (Port::Clients, Setting::Cert) => "--cert-file",
             (Port::Clients, Setting::Key) => "--key-file",
             (Port::Clients, Setting::TrustedCa) => "--trusted-ca-file",
-            (Port::Clients, Setting::RequireClientCert) => "--client-cert-auth",
+            (Port::Clients, Setting::ClientCertAuth) => "--client-cert-auth",
             (Port::Clients, Setting::Crl) => "--client-crl-file",
             (Port::Clients, Setting::AllowedCn) => "--client-cert-allowed-cn",
             (Port::Clients, Setting::AllowedHostname) => "--client-cert-allowed-hostname",
@@ -98,7 +98,7 @@ impl Port {
             (Port::Peers, Setting::Cert) => "--peer-cert-file",
             (Port::Peers, Setting::Key) => "--peer-key-file",
             (Port::Peers, Setting::TrustedCa) => "--peer-trusted-ca-file",
-            (Port::Peers, Setting::RequireClientCert) => "--peer-client-cert-auth",
+            (Port::Peers, Setting::ClientCertAuth) => "--peer-client-cert-auth",
             (Port::Peers, Setting::Crl) => "--peer-crl-file",
             (Port::Peers, Setting::AllowedCn) => "--peer-cert-allowed-cn",
             (Port::Peers, Setting::AllowedHostname) => "--peer-cert-allowed-hostname",
@@ -146,7 +146,8 @@ fn validate_certificate_checks(port: Port, settings: &TlsSettings, listens: bool
     };
 
     let checks = [
-        (settings.require_client_cert, Setting::RequireClientCert),
+        (settings.client_cert_auth, Setting::ClientCertAuth),
+        (settings.trusted_ca.is_some(), Setting::TrustedCa),
         (settings.crl.is_some(), Setting::Crl),
         (!settings.allowed_cn.is_empty(), Setting::AllowedCn),
         (!settings.allowed_hostname.is_empty(), Setting::AllowedHostname),
@@ -157,12 +158,6 @@ fn validate_certificate_checks(port: Port, settings: &TlsSettings, listens: bool
         }
         if settings.trusted_ca.is_none() {
             return Err(needs(setting, Setting::TrustedCa));
-        }
-        // On the client port, certificate checks have no effect unless client certificates are required. On
-        // the peer port they always have an effect, because the dialing member verifies the server's
-        // certificate.
-        if port == Port::Clients && !settings.require_client_cert {
-            return Err(needs(setting, Setting::RequireClientCert));
         }
     }
 

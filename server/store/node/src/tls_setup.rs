@@ -24,9 +24,6 @@ pub(crate) fn load(config: &NodeConfig) -> Result<PortTls, TlsError> {
     validate_settings(Port::Clients, client, !client_listen.is_empty() || metrics_use_tls)?;
     validate_settings(Port::Peers, peer, *peer_listen)?;
     check_peer_url_schemes(config)?;
-    if !client_listen.is_empty() && client.trusted_ca.is_some() && !client.require_client_cert {
-        tracing::warn!("clients are not asked for certificates: use --client-cert-auth to require them");
-    }
     warn_unused_protocol(client, peer);
     for url in &config.advertise_client_urls {
         if config.client_listen.is_empty() && url.starts_with("http://") {

@@ -190,6 +190,7 @@ impl Tls {
         let name = chain.first().and_then(common_name);
         let identity = name
             .as_deref()
+            .filter(|_| self.settings.client_cert_auth)
             .map_or(Identity::Anonymous, |name| Identity::Certified(name.to_owned()));
         let name = name.as_deref();
         tokio::select! {
@@ -295,7 +296,7 @@ fn build_rustls_configs(port: Port, settings: &TlsSettings) -> Result<RustlsConf
         None => builder.with_no_client_auth(),
     };
     let mut server = builder.with_cert_resolver(material.identity.resolver());
-    if settings.require_client_cert {
+    if verifier.is_some() {
         // Disable session resumption: it skips certificate verification, so a revoked certificate would still work.
         server.session_storage = Arc::new(NoServerSessionStorage {});
         server.send_tls13_tickets = 0;

@@ -93,7 +93,6 @@ fn invalid_file_errors_name_the_flag() {
         key: Some(key.to_owned()),
         trusted_ca: ca.map(Path::to_owned),
         crl: crl.map(Path::to_owned),
-        require_client_cert: ca.is_some(),
         ..TlsSettings::default()
     };
     let opened = |settings| {

@@ -55,12 +55,12 @@ struct ClientVerifier {
     allowed: AllowedNames,
 }
 
-/// A port's client certificate verifier; `None` if client certificates are not required.
+/// A port's client certificate verifier; `None` without trusted CAs.
 pub(crate) fn client_verifier(
     settings: &TlsSettings,
     material: &LoadedCertificates,
 ) -> Option<Arc<dyn ClientCertVerifier>> {
-    let trusted_cas = material.trusted_cas.as_ref().filter(|_| settings.require_client_cert)?;
+    let trusted_cas = material.trusted_cas.as_ref()?;
     Some(Arc::new(ClientVerifier {
         inner: CaClientVerifier::new(Arc::clone(trusted_cas)),
         allowed: AllowedNames::from_settings(settings),
