@@ -156,6 +156,8 @@ pub(crate) fn build_node_config(flags: &StoreFlags, data_dir: &Path, names: Flag
         metrics_listen: resolve_metrics_addresses(&names.address_flag_name("listen-metrics"), &flags.listen_metrics)?,
         extensive_metrics: v3::has_extensive_metrics(&flags.v3),
         enable_v2: true,
+        enable_grpc_gateway: true,
+        token_lifetime: v3::token_lifetime(&flags.v3),
         clients: client_limits(flags),
         auto_compaction: v3::auto_compaction(&flags.v3).map_err(anyhow::Error::msg)?,
         tls,

@@ -214,7 +214,8 @@ fn member_settings(parsed: &ParsedFlags) -> Result<MemberSettings, FlagError> {
     Ok(MemberSettings {
         node: NodeConfig {
             initial_cluster,
-            enable_v2: parsed.get("enable-v2") != Some("false"),
+            enable_v2: parsed.enables_v2(),
+            enable_grpc_gateway: parsed.get("enable-grpc-gateway") != Some("false"),
             ..node
         },
         level,

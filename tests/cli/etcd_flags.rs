@@ -7,6 +7,7 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use berth_harness::{Process, Scratch, Store, V3JsonClient, free_port, request, run, until};
+use serde_json::json;
 
 use crate::berth;
 
@@ -25,12 +26,9 @@ const NO_OP_FLAGS: &[&str] = &[
     "--strict-reconfig-check=false",
     "--pre-vote=false",
     "--initial-election-tick-advance=false",
-    "--auth-token=jwt",
     "--bcrypt-cost=4",
-    "--auth-token-ttl=1",
     "--log-package-levels=etcdserver=DEBUG",
     "--enable-pprof",
-    "--enable-grpc-gateway=false",
     "--unsafe-no-fsync",
     "--experimental-initial-corrupt-check=false",
     "--experimental-corrupt-check-time=1s",
@@ -58,6 +56,8 @@ const REJECTED_FLAGS: &[(&str, &str)] = &[
     ("--discovery-endpoints=http://127.0.0.1:1", "there is no v3 discovery"),
     ("--log-outputs=missing/log", "--log-outputs \"missing/log\": "),
     ("--logger=odd", "there is only one log format"),
+    ("--auth-token=odd", "for flag -auth-token"),
+    ("--client-cert-allowed-hostname=", "is empty"),
     ("--metrics=odd", "it can be basic or extensive"),
     ("--cipher-suites=odd", "is not a known cipher suite"),
     (
@@ -311,4 +311,58 @@ fn disabled_v2_api_is_not_found_and_v3_works_through_a_proxy() {
         .env("ETCDCTL_API", "3")
         .args(["--endpoints", &listen, "get", "k"]);
     assert_eq!(run(&mut etcdctl, TIMEOUT).ok().trim(), "k\n1");
+}
+
+/// Starts `etcd` with one more flag, and returns its client address.
+fn start_member(etcd: &EtcdSymlink, flag: &str) -> (Process, SocketAddr) {
+    let [client, peer] = [(); 2].map(|()| SocketAddr::from(([127, 0, 0, 1], free_port())));
+    let mut command = etcd.command(&[
+        flag,
+        &format!("--listen-client-urls=http://{client}"),
+        &format!("--advertise-client-urls=http://{client}"),
+        &format!("--listen-peer-urls=http://{peer}"),
+    ]);
+    let member = Process::start(&mut command, &etcd.scratch.join("log"));
+
+    until("a member", TIMEOUT, || {
+        let response = request(client, "GET", "/health", &[], b"").ok()?;
+        (response.status == 200).then_some(())
+    });
+    (member, client)
+}
+
+#[test]
+fn disabled_json_gateway_is_not_found() {
+    let etcd = EtcdSymlink::new();
+    let (_member, client) = start_member(&etcd, "--enable-grpc-gateway=false");
+
+    for path in ["/v3/kv/range", "/v3beta/kv/range", "/%763/kv/range"] {
+        let response = request(client, "POST", path, &[], br#"{"key":"YQ=="}"#).unwrap();
+        assert_eq!(response.status, 404, "{path}");
+    }
+}
+
+#[test]
+fn a_token_expires_when_the_flags_say_so() {
+    for flag in ["--auth-token-ttl=2", "--auth-token=jwt,sign-method=RS256,ttl=2s"] {
+        let etcd = EtcdSymlink::new();
+        let (_member, address) = start_member(&etcd, flag);
+        let anonymous = V3JsonClient::new(address);
+        let root = json!({ "name": "root", "password": "pw" });
+        anonymous.ok("auth/user/add", &root);
+        anonymous.ok("auth/user/grant", &json!({ "user": "root", "role": "root" }));
+        anonymous.ok("auth/enable", &json!({}));
+
+        let client = until("a write with a fresh token", TIMEOUT, || {
+            let token = anonymous.ok("auth/authenticate", &root)["token"].as_str()?.to_owned();
+            let client = V3JsonClient {
+                token,
+                ..anonymous.clone()
+            };
+            client.put("k", "1").ok().map(|_| client)
+        });
+
+        std::thread::sleep(Duration::from_secs(3));
+        assert_eq!(client.get("k").unwrap_err(), "etcdserver: invalid auth token", "{flag}");
+    }
 }

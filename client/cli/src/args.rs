@@ -102,7 +102,7 @@ pub(crate) use stats::{PauseArgs, StatsArgs, TopArgs, UnpauseArgs};
 pub(crate) use status::StatusArgs;
 pub(crate) use template::{Owner, TemplateAndTarget, TemplateArgs};
 pub use tls::{EngineApiTlsFlags, GatewayTlsFlags, StoreTlsFlags, TlsFlags, TlsProtocolFlags};
-pub use v3::{V3Flags, parse_time};
+pub use v3::{AuthToken, V3Flags, parse_time};
 pub(crate) use volume_policy::VolumePolicyArgs;
 
 /// The default socket of this host's engine.

@@ -12,6 +12,7 @@ use clap::parser::ValueSource;
 use clap::{Arg, ArgAction, ArgMatches, Command, CommandFactory, FromArgMatches};
 use toml::de::{DeTable, DeValue};
 
+use crate::args::etcd::normalize_bool;
 use crate::args::{self, Cli};
 
 /// Maximum config file size; a file that sets every flag is far smaller.
@@ -113,10 +114,10 @@ fn settings_from_etcd_env(
     command: &Command,
     variable: impl Fn(&str) -> Option<String>,
 ) -> Result<Vec<(String, String)>, String> {
-    // The store's image listens on all addresses, so it must not ignore a file that may restrict access.
-    let is_image = variable("BERTH_DEFAULT_LISTEN_CLIENT").is_some();
-    if is_image && variable("ETCD_CONFIG_FILE").is_some_and(|file| Path::new(&file).exists()) {
-        return Err("ETCD_CONFIG_FILE: this image cannot read etcd's file: use variables or BERTH_CONFIG".to_owned());
+    if let Some(name) = unread_restriction(&variable) {
+        return Err(format!(
+            "{name}: it may restrict access, and berth store cannot obey it. Unset it, or run berth under the name etcd"
+        ));
     }
 
     let mut defaults = Vec::new();
@@ -127,12 +128,35 @@ fn settings_from_etcd_env(
         for name in names.filter(|name| !arg.is_hide_set() && !COMMAND_LINE_ONLY_FLAGS.contains(name)) {
             let name = format!("ETCD_{}", name.to_uppercase().replace('-', "_"));
             if let Some(value) = variable(&name).filter(|value| !value.is_empty()) {
-                validate_value(arg, &value).map_err(|reason| format!("{name}: {reason}"))?;
-                defaults.push((arg.get_id().to_string(), value));
+                let invalid = |reason| format!("{name}: {reason}");
+                let value = if matches!(arg.get_action(), ArgAction::SetTrue) {
+                    normalize_bool(&value).map_err(invalid)?
+                } else {
+                    &value
+                };
+                validate_value(arg, value).map_err(invalid)?;
+                defaults.push((arg.get_id().to_string(), value.to_owned()));
             }
         }
     }
     Ok(defaults)
+}
+
+/// A variable with which etcd would admit less, and which has no flag in `berth store`.
+fn unread_restriction(variable: impl Fn(&str) -> Option<String>) -> Option<&'static str> {
+    type Restricts = fn(&str) -> bool;
+    let is_not_true = |value: &str| normalize_bool(value) != Ok("true");
+    let restrictions: [(&str, Restricts); 5] = [
+        ("ETCD_CONFIG_FILE", |file| Path::new(file).exists()),
+        ("ETCD_ENABLE_GRPC_GATEWAY", is_not_true),
+        ("ETCD_ENABLE_V2", is_not_true),
+        ("ETCD_PROXY", |mode| mode == "readonly"),
+        ("ETCD_V2_DEPRECATION", |stage| stage != "not-yet"),
+    ];
+    restrictions.into_iter().find_map(|(name, restricts)| {
+        let value = variable(name).filter(|value| !value.is_empty())?;
+        restricts(&value).then_some(name)
+    })
 }
 
 /// The directory with the configuration and contexts of Docker's client.
@@ -276,19 +300,27 @@ mod tests {
     }
 
     #[test]
-    fn the_image_does_not_ignore_etcds_file() {
-        for (listen, file, is_refused) in [
-            (Some(":1"), "/dev/null", true),
-            (Some(":1"), "/gone", false),
-            (None, "/dev/null", false),
+    fn no_restriction_in_etcds_variables_is_ignored() {
+        for (name, value, expected) in [
+            ("ETCD_CONFIG_FILE", "/dev/null", None),
+            ("ETCD_CONFIG_FILE", "/gone", Some("")),
+            ("ETCD_ENABLE_V2", "0", None),
+            ("ETCD_ENABLE_V2", "true", Some("")),
+            ("ETCD_ENABLE_V2", "", Some("")),
+            ("ETCD_ENABLE_GRPC_GATEWAY", "false", None),
+            ("ETCD_V2_DEPRECATION", "write-only", None),
+            ("ETCD_PROXY", "readonly", None),
+            ("ETCD_PROXY", "off", Some("")),
+            ("ETCD_MAX_WALS", "5", Some("")),
+            ("ETCD_CLIENT_CERT_AUTH", "1", Some("true")),
+            ("ETCD_CLIENT_CERT_AUTH", "yes", None),
+            ("ETCD_AUTH_TOKEN_TTL", "60", Some("60")),
         ] {
-            let variable = |name: &str| match name {
-                "BERTH_DEFAULT_LISTEN_CLIENT" => listen.map(str::to_owned),
-                "ETCD_CONFIG_FILE" => Some(file.to_owned()),
-                _ => None,
-            };
-            let settings = settings_from_etcd_env(&Cli::command(), variable);
-            assert_eq!(settings.is_err(), is_refused, "{listen:?}, {file}: {settings:?}");
+            let variable = |wanted: &str| (wanted == name).then(|| value.to_owned());
+            let settings = settings_from_etcd_env(&Cli::command(), variable).ok();
+
+            let values = settings.map(|settings| String::from_iter(settings.into_iter().map(|(_, value)| value)));
+            assert_eq!(values.as_deref(), expected, "{name}={value}");
         }
     }
 

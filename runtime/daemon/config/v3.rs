@@ -2,11 +2,23 @@
 
 use std::time::Duration;
 
-use berth_cli::args::{V3Flags, parse_time};
-use berth_node::{AutoCompaction, V3Limits};
+use berth_cli::args::{AuthToken, V3Flags, parse_time};
+use berth_node::{AutoCompaction, TokenLifetime, V3Limits};
 
 /// etcd's minimum interval between watch progress notifications.
 const MIN_PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
+/// The lifetime that etcd gives a token if it is set to 0.
+const ETCD_TOKEN_LIFETIME: Duration = Duration::from_secs(300);
+
+/// As in etcd, `--auth-token-ttl` applies only to simple tokens.
+pub(super) fn token_lifetime(flags: &V3Flags) -> TokenLifetime {
+    let or_default = |ttl: Duration| if ttl.is_zero() { ETCD_TOKEN_LIFETIME } else { ttl };
+    match (flags.auth_token, flags.auth_token_ttl) {
+        (AuthToken::Jwt { ttl }, _) => TokenLifetime::Fixed(or_default(ttl)),
+        (AuthToken::Simple, Some(seconds)) => TokenLifetime::Idle(or_default(Duration::from_secs(seconds))),
+        (AuthToken::Simple, None) => TokenLifetime::Unlimited,
+    }
+}
 
 pub(super) fn has_extensive_metrics(flags: &V3Flags) -> bool {
     flags.metrics_level == "extensive"
@@ -30,6 +42,9 @@ pub(crate) fn warnings(flags: &V3Flags) -> Vec<String> {
     let retention = flags.auto_compaction_retention.as_deref().unwrap_or_default();
     if flags.auto_compaction_mode == "revision" && retention.parse::<u64>().is_err() {
         warnings.push("--auto-compaction-mode has no effect: --auto-compaction-retention is not a number".to_owned());
+    }
+    if flags.auth_token != AuthToken::Simple {
+        warnings.push("--auth-token: only its ttl has an effect, since the store signs tokens itself".to_owned());
     }
     warnings
 }
@@ -119,6 +134,26 @@ mod tests {
         assert_eq!(auto_compaction(&parse_v3_flags("")), Ok(AutoCompaction::Adaptive));
         let error = auto_compaction(&parse_v3_flags("--auto-compaction-retention soon")).unwrap_err();
         assert!(error.contains("\"soon\": it must be a time"), "{error}");
+    }
+
+    #[test]
+    fn tokens_expire_as_the_flags_say() {
+        let seconds = Duration::from_secs;
+        for (line, expected) in [
+            ("--auth-token simple", TokenLifetime::Unlimited),
+            ("--auth-token-ttl 60", TokenLifetime::Idle(seconds(60))),
+            ("--auth-token-ttl 0", TokenLifetime::Idle(seconds(300))),
+            (
+                "--auth-token jwt --auth-token-ttl 60",
+                TokenLifetime::Fixed(seconds(300)),
+            ),
+            (
+                "--auth-token jwt,priv-key=k,ttl=10m",
+                TokenLifetime::Fixed(seconds(600)),
+            ),
+        ] {
+            assert_eq!(token_lifetime(&parse_v3_flags(line)), expected, "{line}");
+        }
     }
 
     #[test]

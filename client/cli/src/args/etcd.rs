@@ -77,6 +77,14 @@ impl ParsedFlags {
         found.map(|(_, value)| value.as_str())
     }
 
+    /// Whether a member serves the v2 API.
+    pub fn enables_v2(&self) -> bool {
+        match self.get("enable-v2") {
+            Some(value) => value == "true",
+            None => matches!(self.get("v2-deprecation"), None | Some("" | "not-yet")),
+        }
+    }
+
     /// Warnings about flags of a member that were given to a proxy, or the reverse.
     pub fn role_warnings(&self, is_proxy: bool) -> Vec<String> {
         let (prefixes, reason) = if is_proxy {
@@ -127,6 +135,11 @@ pub fn parse(
                 None => return Err(parse_error(format!("flag needs an argument: -{name}"))),
             },
         };
+        if value.is_empty() && table::NEVER_EMPTY_FLAGS.contains(&name.as_str()) {
+            return Err(config_error(format!(
+                "--{name} is empty: give it a value, or omit it to lift its restriction"
+            )));
+        }
         parsed
             .set(name, *kind, value)
             .map_err(|reason| parse_error(format!("{reason} for -{name}: parse error")))?;
@@ -162,7 +175,7 @@ fn split_flag(text: &str) -> Result<(&str, Option<&str>), FlagError> {
     })
 }
 
-fn normalize_bool(value: &str) -> Result<&'static str, String> {
+pub(crate) fn normalize_bool(value: &str) -> Result<&'static str, String> {
     match value {
         "1" | "t" | "T" | "TRUE" | "true" | "True" => Ok("true"),
         "0" | "f" | "F" | "FALSE" | "false" | "False" => Ok("false"),
@@ -358,6 +371,19 @@ mod tests {
     }
 
     #[test]
+    fn deprecating_v2_turns_it_off() {
+        for (args, expected) in [
+            ("", true),
+            ("--enable-v2=false", false),
+            ("--v2-deprecation=not-yet", true),
+            ("--v2-deprecation=write-only", false),
+            ("--v2-deprecation=write-only --enable-v2", true),
+        ] {
+            assert_eq!(parse_server_flags(args, &[]).enables_v2(), expected, "{args}");
+        }
+    }
+
+    #[test]
     fn old_and_new_name_are_one_flag() {
         let old = "experimental-watch-progress-notify-interval";
         let environment = [("ETCD_WATCH_PROGRESS_NOTIFY_INTERVAL", "1s")];
@@ -421,6 +447,11 @@ mod tests {
                 "grpc-proxy start",
                 1,
                 "'etcd grpc-proxy' is not supported: 'berth proxy', or --proxy on, passes gRPC on to the members",
+            ),
+            (
+                "--peer-cert-allowed-cn=",
+                1,
+                "--peer-cert-allowed-cn is empty: give it a value, or omit it to lift its restriction",
             ),
             ("--config-file x", 1, "gone: no such file"),
             ("--config-file odd", 1, "odd line 1: nam: unknown setting"),

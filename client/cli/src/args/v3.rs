@@ -49,6 +49,36 @@ pub struct V3Flags {
     // `metrics` is only an alias, because `BERTH_METRICS` is the ambassador's address.
     #[arg(long, alias = "metrics", env, value_name = "LEVEL", default_value = "basic", value_parser = ["basic", "extensive"], help_heading = "Store")]
     pub metrics_level: String,
+    /// simple, or jwt[,ttl=5m] for v3 tokens that expire this long after the login; other options are ignored
+    #[arg(long, env, value_name = "KIND", default_value = "simple", value_parser = parse_auth_token, help_heading = "Store")]
+    pub auth_token: AuthToken,
+    /// Seconds after which an unused simple token expires; by default, it lasts until the password changes
+    #[arg(long, env, value_name = "SECONDS", help_heading = "Store")]
+    pub auth_token_ttl: Option<u64>,
+}
+
+/// The value of `--auth-token`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum AuthToken {
+    Simple,
+    /// `ttl` is zero for the default.
+    Jwt {
+        ttl: Duration,
+    },
+}
+
+/// Parses `KIND[,OPTION=VALUE..]`.
+fn parse_auth_token(text: &str) -> Result<AuthToken, String> {
+    let mut parts = text.split(',');
+    match parts.next() {
+        Some("simple") => Ok(AuthToken::Simple),
+        Some("jwt") => {
+            let ttl = parts.find_map(|option| option.strip_prefix("ttl=").filter(|ttl| !ttl.is_empty()));
+            let ttl = ttl.map(parse_time).transpose()?.unwrap_or_default();
+            Ok(AuthToken::Jwt { ttl })
+        }
+        Some(_) | None => Err("it must be simple or jwt".to_owned()),
+    }
 }
 
 /// Parses a decimal or `0x`-prefixed hexadecimal number, as etcd does.

@@ -53,6 +53,8 @@ pub(crate) struct AppState {
     pub(crate) extra_metrics: Option<fn(&mut Page)>,
     pub(crate) extensive_metrics: bool,
     pub(crate) enable_v2: bool,
+    pub(crate) enable_grpc_gateway: bool,
+    pub(crate) token_expiry: crate::v3::TokenExpiry,
     /// Whether the operator has chosen the client URLs of member lists.
     pub(crate) advertises_client_urls: bool,
     pub(crate) passwords: auth::Passwords,
@@ -115,6 +117,8 @@ impl AppState {
             started: keys_render::datetime_from_ms(crate::clock::unix_time_ms()),
             extensive_metrics: config.extensive_metrics,
             enable_v2: config.enable_v2,
+            enable_grpc_gateway: config.enable_grpc_gateway,
+            token_expiry: crate::v3::TokenExpiry::new(config.token_lifetime),
             advertises_client_urls: !config.advertise_client_urls.is_empty(),
             passwords: auth::Passwords::new(),
             backups: Arc::new(Semaphore::new(MAX_CONCURRENT_BACKUPS)),

@@ -57,6 +57,10 @@ pub struct NodeConfig {
     pub extensive_metrics: bool,
     /// Whether this member serves the v2 API. It stores and replicates v2 keys either way.
     pub enable_v2: bool,
+    /// Whether this member serves v3 as JSON too.
+    pub enable_grpc_gateway: bool,
+    /// How long this member accepts a v3 auth token.
+    pub token_lifetime: crate::TokenLifetime,
     /// Client resource limits.
     pub clients: ClientLimits,
     /// Retention policy for v3 history.
@@ -136,6 +140,8 @@ impl NodeConfig {
             metrics_listen: Vec::new(),
             extensive_metrics: false,
             enable_v2: true,
+            enable_grpc_gateway: true,
+            token_lifetime: crate::TokenLifetime::Unlimited,
             clients: ClientLimits::default(),
             auto_compaction: AutoCompaction::Adaptive,
             tls: NodeTls::default(),

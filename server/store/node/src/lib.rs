@@ -67,4 +67,5 @@ pub use member_health::{Fault, Health};
 pub use node::{LocalState, Node};
 pub use proxy::{Proxy, ProxyConfig, ProxyTls};
 pub use tls::{ClientTlsSettings, FileFlag, NodeTls, TlsError, TlsProtocol, TlsSettings};
+pub use v3::TokenLifetime;
 pub use version::COMPATIBLE_ETCD_VERSION as ETCD_VERSION;

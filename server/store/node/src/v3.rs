@@ -32,3 +32,5 @@ mod users;
 mod watch;
 
 pub(crate) use compactor::run_auto_compaction;
+pub(crate) use token::TokenExpiry;
+pub use token::TokenLifetime;

@@ -10,7 +10,6 @@ const IGNORED_BACKEND_BOOL_FLAG: FlagKind = FlagKind::IgnoredBool(BACKEND_IGNORE
 const BACKEND_IGNORED_REASON: &str = "it tunes etcd's database, and a member keeps the keys of v3 in memory";
 const GRPC_TUNING_IGNORED_REASON: &str = "a connection allows 10,000 streams and is never closed for sending pings";
 const CLIENT_CERT_IGNORED_REASON: &str = "a member serves JSON directly, without a gRPC connection to itself";
-const AUTH_TOKEN_IGNORED_REASON: &str = "a token is valid until the password changes";
 
 const SOCKET_REUSE_IGNORED_REASON: &str = "a port is free again as soon as its process exits";
 const RAFT_TIMEOUT_IGNORED_REASON: &str = "unresponsive members are detected by heartbeats";
@@ -43,9 +42,11 @@ pub(super) const GRADUATED_FLAGS: &[&str] = &[
 /// Prefixes of the flags that a member uses and a proxy does not.
 pub(super) const MEMBER_FLAG_PREFIXES: &[&str] = &[
     "advertise-",
+    "auth-token",
     "auto-compaction-",
     "cors",
     "election-timeout",
+    "enable-grpc-gateway",
     "enable-v2",
     "force-new-cluster",
     "heartbeat-interval",
@@ -60,11 +61,23 @@ pub(super) const MEMBER_FLAG_PREFIXES: &[&str] = &[
     "metrics",
     "quota-",
     "snapshot-count",
+    "v2-deprecation",
     "watch-progress-",
 ];
 
+/// Flags for which etcd takes an empty argument to allow nothing. It must not lift their restriction.
+pub(super) const NEVER_EMPTY_FLAGS: &[&str] = &[
+    "auth-token",
+    "cipher-suites",
+    "client-cert-allowed-cn",
+    "client-cert-allowed-hostname",
+    "peer-cert-allowed-cn",
+    "peer-cert-allowed-hostname",
+];
+
 /// Settings whose name in the configuration file differs from their flag's.
-pub(super) const CONFIG_FILE_NAMES: [(&str, &str); 4] = [
+pub(super) const CONFIG_FILE_NAMES: [(&str, &str); 5] = [
+    ("allowed-cn", "client-cert-allowed-cn"),
     ("allowed-hostname", "client-cert-allowed-hostname"),
     ("peer-allowed-cn", "peer-cert-allowed-cn"),
     ("peer-allowed-hostname", "peer-cert-allowed-hostname"),
@@ -224,8 +237,8 @@ pub(super) const ETCD_ONLY_FLAGS: &[(&str, FlagKind, &str)] = &[
     ("raft-write-timeout", FlagKind::Ignored(RAFT_TIMEOUT_IGNORED_REASON), ""),
     (
         "v2-deprecation",
-        FlagKind::Ignored("v2 keys are kept; --enable-v2=false turns their API off"),
-        "",
+        FlagKind::Text,
+        "Any stage but not-yet makes --enable-v2 default to false; v2 keys are kept",
     ),
     ("client-cert-file", FlagKind::Ignored(CLIENT_CERT_IGNORED_REASON), ""),
     ("client-key-file", FlagKind::Ignored(CLIENT_CERT_IGNORED_REASON), ""),
@@ -285,11 +298,7 @@ pub(super) const ETCD_ONLY_FLAGS: &[(&str, FlagKind, &str)] = &[
         "",
     ),
     // v3 API flags.
-    (
-        "enable-grpc-gateway",
-        FlagKind::AlwaysOn("v3 is always served as JSON too"),
-        "",
-    ),
+    ("enable-grpc-gateway", FlagKind::Bool, "Serve v3 as JSON too (true)"),
     ("backend-bbolt-freelist-type", IGNORED_BACKEND_FLAG, ""),
     ("experimental-compact-hash-check-enabled", IGNORED_BACKEND_BOOL_FLAG, ""),
     ("experimental-compact-hash-check-time", IGNORED_BACKEND_FLAG, ""),
@@ -338,8 +347,6 @@ pub(super) const ETCD_ONLY_FLAGS: &[(&str, FlagKind, &str)] = &[
         FlagKind::Ignored(GRPC_TUNING_IGNORED_REASON),
         "",
     ),
-    ("auth-token", FlagKind::Ignored(AUTH_TOKEN_IGNORED_REASON), ""),
-    ("auth-token-ttl", FlagKind::Ignored(AUTH_TOKEN_IGNORED_REASON), ""),
     (
         "bcrypt-cost",
         FlagKind::Ignored("passwords are hashed with the cost 10"),

@@ -145,6 +145,7 @@ impl PortService {
         }
         let path = path::parse(uri.path());
         if let ParsedPath::Clean(path) = &path
+            && app.enable_grpc_gateway
             && let Some(method) = gateway::method_path(path)
         {
             return Box::pin(gateway::respond(app, state, method, request)).await;

@@ -1,7 +1,12 @@
 //! Auth tokens: a user name and its HMAC, keyed with the user's password hash and a cluster secret.
 //!
-//! Tokens are stateless and valid on every member and across restarts, until the password changes. Exported
-//! snapshots and backups contain the hash but not the secret.
+//! Tokens are valid on every member and across restarts, until the password changes. If their lifetime is limited,
+//! they also have the time of the login. Exported snapshots and backups contain the hash but not the secret.
+
+mod expiry;
+
+pub(crate) use expiry::TokenExpiry;
+pub use expiry::TokenLifetime;
 
 use super::call::Call;
 use super::failure::RpcFailure;
@@ -51,23 +56,28 @@ pub(super) async fn create_secret_if_due(handle: &Handle) {
     }
 }
 
-pub(super) struct Signer {
+pub(super) struct Signer<'a> {
+    expiry: &'a TokenExpiry,
     cluster: u64,
     /// The cluster's token signing secret. `None` while some member may run an older version, which signs
     /// with the password hash alone.
     secret: Option<TokenKey>,
 }
 
-impl Signer {
+impl<'a> Signer<'a> {
     /// Builds the token signer from the secret in the store. `None` if all members support a signing secret
     /// but none has been created yet; no token is valid then.
-    pub(super) fn from_view(call: &Call, view: &View) -> Option<Signer> {
-        let (cluster, secret) = (call.app.handle.identity.cluster, view.token_key().copied());
-        (secret.is_some() || !call.cluster_supports(TXN_LIMITS_FEATURE_LEVEL)).then_some(Signer { cluster, secret })
+    pub(super) fn from_view(call: &'a Call, view: &View) -> Option<Self> {
+        let signer = Signer {
+            expiry: &call.app.token_expiry,
+            cluster: call.app.handle.identity.cluster,
+            secret: view.token_key().copied(),
+        };
+        (signer.secret.is_some() || !call.cluster_supports(TXN_LIMITS_FEATURE_LEVEL)).then_some(signer)
     }
 
     /// Returns the token signer for a login, first creating the cluster's signing secret if there is none.
-    pub(super) async fn for_login(call: &Call) -> Result<Signer, RpcFailure> {
+    pub(super) async fn for_login(call: &'a Call) -> Result<Self, RpcFailure> {
         let current = || Signer::from_view(call, &call.app.handle.latest_state().view);
         if current().is_none() {
             call.write(Caller::Cluster, new_secret().ok_or(Error::Stopped)?).await?;
@@ -75,37 +85,58 @@ impl Signer {
         Ok(current().ok_or(Error::Timeout)?)
     }
 
-    /// Issues a token for an authenticated user.
+    /// Issues a token for an authenticated user: `NAME.HMAC`, or `NAME.HMAC.TIME` if it expires.
     pub(super) fn issue(&self, user: &User) -> String {
-        let (key, text) = self.key_and_message(user);
-        format!(
+        let issued = self.expiry.is_limited().then(unix_seconds);
+        let (key, text) = self.key_and_message(user, issued);
+        let token = format!(
             "{}.{}",
             BASE64.encode(&user.name),
             BASE64.encode(hmac::sign(&key, &text))
-        )
+        );
+        match issued {
+            Some(issued) => format!("{token}.{issued}"),
+            None => token,
+        }
     }
 
     /// Verifies a token and returns its user.
-    pub(super) fn verify<'a>(&self, token: &[u8], users: &'a Auth) -> Option<&'a User> {
-        let (name, mac) = str::from_utf8(token).ok()?.split_once('.')?;
+    pub(super) fn verify<'u>(&self, token: &[u8], users: &'u Auth) -> Option<&'u User> {
+        let (name, rest) = str::from_utf8(token).ok()?.split_once('.')?;
+        let (mac, issued) = match rest.split_once('.') {
+            Some((mac, issued)) => (mac, Some(issued.parse().ok()?)),
+            None => (rest, None),
+        };
+
         let user = users.user(&String::from_utf8(BASE64.decode(name).ok()?).ok()?)?;
-        let (key, text) = self.key_and_message(user);
+        let (key, text) = self.key_and_message(user, issued);
         // Reject tokens of passwordless users: the signing key includes the password hash, which for them is
         // a public constant.
-        let is_valid = user.hash != NO_PASSWORD && hmac::verify(&key, &text, &BASE64.decode(mac).ok()?).is_ok();
-        is_valid.then_some(user)
+        let is_signed = user.hash != NO_PASSWORD && hmac::verify(&key, &text, &BASE64.decode(mac).ok()?).is_ok();
+        (is_signed && self.expiry.admit(&user.name, issued, unix_seconds())).then_some(user)
     }
 
-    fn key_and_message(&self, user: &User) -> (hmac::Key, Vec<u8>) {
+    fn key_and_message(&self, user: &User, issued: Option<u64>) -> (hmac::Key, Vec<u8>) {
         let secret = self.secret.as_ref().map_or(&[][..], |secret| &secret.0);
         let key = hmac::Key::new(hmac::HMAC_SHA256, &[secret, user.hash.as_bytes()].concat());
-        (key, [&self.cluster.to_be_bytes(), user.name.as_bytes()].concat())
+
+        let mut message = [&self.cluster.to_be_bytes(), user.name.as_bytes()].concat();
+        if let Some(issued) = issued {
+            // No name has this byte, since it is not UTF-8.
+            message.push(0xff);
+            message.extend(issued.to_be_bytes());
+        }
+        (key, message)
     }
+}
+
+fn unix_seconds() -> u64 {
+    u64::try_from(crate::clock::unix_time_ms() / 1_000).unwrap_or_default()
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{Signer, TokenKey};
+    use super::{Signer, TokenExpiry, TokenKey, TokenLifetime};
     use berth_store::{NO_PASSWORD, Store, UserChange};
 
     #[test]
@@ -115,7 +146,9 @@ mod tests {
             let (name, hash) = (name.to_owned(), hash.to_owned());
             store.change_users(&UserChange::AddUser { name, hash }).unwrap();
         }
+        let expiry = &TokenExpiry::new(TokenLifetime::Unlimited);
         let signer = |cluster| Signer {
+            expiry,
             cluster,
             secret: Some(TokenKey([1; 32])),
         };
@@ -125,7 +158,9 @@ mod tests {
             |store: &Store, token: &str, cluster| signer(cluster).verify(token.as_bytes(), store.auth()).is_some();
         assert!(is_valid(&store, &ann, 7));
         assert!(!is_valid(&store, &ann, 8));
+        assert!(!is_valid(&store, &format!("{ann}.1"), 7), "the time is signed");
         let by_hash = Signer {
+            expiry,
             cluster: 7,
             secret: None,
         };
