@@ -277,9 +277,31 @@ fn a_password_follows_its_label_and_secret() {
     assert_prints(&site.expect_status(1), 1, &["secret typo", "does not exist"]);
     project.compose("rollback").ok();
     expect(["401", "401", "200"]);
+
+    // The password outlasts an empty variable, which changes nothing else either.
+    let inspect = |format: &str| {
+        site.cluster
+            .docker(&format!("service inspect -f {format} shop_web"))
+            .ok()
+    };
+    let releases = || project.compose("releases").ok().lines().count();
+    let before = (inspect("{{.Spec.Labels}}"), releases());
     deploy("", second);
+    assert_eq!((inspect("{{.Spec.Labels}}"), releases()), before);
+    site.cluster.docker("secret rm shop_team").assert_fails("shop_web");
+    expect(["401", "401", "200"]);
+
+    deploy("none", second);
     expect(["200"; 3]);
-    project.compose("rollback").ok();
+    site.cluster
+        .update("shop_web", "-d --label-add berth.https.users=team")
+        .ok();
+    expect(["401", "401", "200"]);
+    for line in ["rollback -d", "update -d --label-rm berth.https.users"] {
+        let output = site.cluster.docker(&format!("service {line} shop_web"));
+        assert!(output.stderr.contains("keeps the passwords"), "{line}: {output:?}");
+        assert!(inspect("{{.Spec.Labels}}").contains("berth.https.users:team"));
+    }
     expect(["401", "401", "200"]);
 
     let saved = site.hosts().path(0, "data/cluster/https-users.json");

@@ -41,6 +41,10 @@ causes! {
         UsersUnusable { secret: String, failure: String } => (
             "secret {secret} of berth.https.users is unusable, so the route gets 503: {failure}"
         ),
+        PasswordKept { service_name: String, secret: String } => (
+            "service {service_name} keeps the passwords in secret {secret}. To open its routes to everybody, set its \
+             label berth.https.users to none"
+        ),
         HostLacksPasswords { host_name: String } => (
             "host {host_name} does not respond, and lacks the current passwords. If its proxy still serves the \
              route, it admits the visitors that it did before: start Berth there, or remove the host"

@@ -15,6 +15,7 @@ pub(crate) use self::revisions::image_ids;
 use self::revisions::{build_revision, find_equal_revision};
 pub use self::revisions::{image_sources, images_of};
 use super::constraints::{count_slots, meets_constraints, pinning_volumes};
+use super::https::password;
 use super::names::alias_pattern;
 use super::parse::{ParsedSpec, mode_name, read};
 use super::secrets::may_return_to_removed;
@@ -78,9 +79,10 @@ pub fn create_service(state: &State, id: &ServiceId, deploy: &Deploy) -> Result<
         updated: deploy.now,
         ..Service::new(id.clone())
     };
+    let parsed = password::keep_in_deploy(state, &service, &deploy.parsed)?;
     service.current = Deployment {
         revision: deploy.revision_id.clone(),
-        ..build_deployment(state, &service, &deploy.parsed)?
+        ..build_deployment(state, &service, &parsed)?
     };
 
     let current_revision = None;
@@ -114,7 +116,7 @@ pub(crate) fn update_with_order(
     starts_first: bool,
 ) -> Result<Transaction, CommandError> {
     let old = service_at(state, id, version)?;
-    let parsed = &deploy.parsed;
+    let parsed = &password::keep_in_deploy(state, old, &deploy.parsed)?;
     if !parsed.name.is_empty() && parsed.name != old.name {
         return Err(CommandError::unsupported("renaming services is not supported"));
     }
@@ -245,10 +247,13 @@ pub fn roll_back_service(
         return Err(CommandError::conflict(NetworkCause::NetworkOff { users }));
     }
 
+    let mut restored = previous.clone();
+    password::keep_in_rollback(state, old, &mut restored.spec, &mut restored.settings)?;
+
     let is_manual = failure.is_none();
     let failure = failure.cloned().unwrap_or_default();
     let service = Service {
-        current: previous.clone(),
+        current: restored,
         // A manual rollback swaps the two specs. An automatic one drops the spec that has failed, so that a second
         // rollback cannot return to it.
         previous: is_manual.then(|| old.current.clone()),

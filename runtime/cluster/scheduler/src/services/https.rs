@@ -1,5 +1,6 @@
 //! Decides who gets an HTTPS route, and when a name gets a certificate.
 
+pub mod password;
 pub mod renewal;
 #[cfg(test)]
 mod tests;

@@ -26,6 +26,7 @@ use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
 use self::field::{check_limit, invalid_value};
+pub(crate) use self::https::Users;
 use self::json::{remove, text};
 pub(crate) use self::mode::mode_name;
 pub use self::mode::time_limit_warning;

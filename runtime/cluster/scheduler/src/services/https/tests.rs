@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use berth_wire::https::LETS_ENCRYPT;
+use berth_wire::https::{LETS_ENCRYPT, USERS_LABEL};
 use berth_wire::ids::{ServiceId, TaskId};
 use berth_wire::labels::{COMPOSE_PROJECT_LABEL, COMPOSE_SERVICE_LABEL};
 use serde_json::{Value, json};
@@ -12,7 +12,7 @@ use super::*;
 use crate::network::https_endpoints;
 use crate::report::https::{OwnCertificate, OwnCertificates, https_report};
 use crate::services::commands::tests::{commit, deploy_spec};
-use crate::services::commands::{Deploy, create_service, remove_service, update_service};
+use crate::services::commands::{Deploy, create_service, remove_service, roll_back_service, update_service};
 use crate::services::endpoints::reconcile_endpoints;
 use crate::services::guard::tests::Store;
 use crate::services::parse::parse_spec;
@@ -411,4 +411,82 @@ fn a_removed_routes_certificate_stays_until_it_expires() {
     assert!(clean_up(&state, 91 * DAY).is_empty());
     commit(&mut state, |state| remove_service(state, &ServiceId::new("web"), 2));
     assert_eq!([89, 91].map(|days| clean_up(&state, days * DAY).len()), [0, 1]);
+}
+
+/// The service `name` of the project `shop`. `users` is the label's value, `-` for no label, `container=VALUE` for a
+/// container label, or `off` for neither the label nor a route.
+fn with_users(name: &str, users: &str) -> Deploy {
+    let mut spec = routed(&format!("shop_{name}"), if users == "off" { "" } else { "a.example" });
+    spec["Labels"][COMPOSE_PROJECT_LABEL] = "shop".into();
+    spec["Labels"][COMPOSE_SERVICE_LABEL] = name.into();
+    match users.split_once('=') {
+        Some((_, users)) => spec["TaskTemplate"]["ContainerSpec"]["Labels"][USERS_LABEL] = users.into(),
+        None if matches!(users, "-" | "off") => {}
+        None => spec["Labels"][USERS_LABEL] = users.into(),
+    }
+    deploy(&spec)
+}
+
+fn cluster_with_passwords() -> State {
+    let mut state = cluster();
+    for feature in [Feature::Https, Feature::Teams] {
+        put(&mut state, &feature.guard_key().unwrap(), &json!(true));
+    }
+    state
+}
+
+#[test]
+fn a_password_ends_only_when_a_deploy_says_none() {
+    for (steps, expected) in [
+        ("-", None),
+        ("none", None),
+        ("team,", Some("team")),
+        ("team,-,-", Some("team")),
+        ("team,other,-", Some("other")),
+        ("team,off,-", Some("team")),
+        ("container=team,-", Some("team")),
+        ("team,none", None),
+        ("team,none,-", None),
+        ("team,-,container=none", None),
+        ("-,team,rollback", Some("team")),
+        ("-,team,failure", Some("team")),
+        ("none,team,rollback,resend", Some("team")),
+        ("container=none,team,failure,resend", Some("team")),
+        ("off,team,failure,-", Some("team")),
+        ("team,other,rollback", Some("team")),
+        ("team,none,rollback", Some("team")),
+    ] {
+        let (mut state, id) = (cluster_with_passwords(), ServiceId::new("web"));
+        for step in steps.split(',') {
+            commit(&mut state, |state| {
+                let Some(old) = state.services.all.get(&id) else {
+                    return create_service(state, &id, &with_users("web", step));
+                };
+                match step {
+                    "rollback" => roll_back_service(state, &id, old.generation, None, 1),
+                    "failure" => roll_back_service(state, &id, old.generation, Some(&"it exited".into()), 1),
+                    "resend" => update_service(state, &id, old.generation, &deploy(&old.current.spec.json())),
+                    users => update_service(state, &id, old.generation, &with_users("web", users)),
+                }
+            });
+        }
+
+        assert_eq!(state.users_secret_name(&state.services.all[&id]), expected, "{steps}");
+    }
+}
+
+#[test]
+fn a_kept_password_is_no_change_and_follows_its_route() {
+    let mut state = cluster_with_passwords();
+    let [web, app] = ["web", "app"].map(ServiceId::new);
+    commit(&mut state, |state| {
+        create_service(state, &web, &with_users("web", "team"))
+    });
+
+    let empty = with_users("web", "");
+    assert!(crate::services::order::unchanged_service(&state, &empty).is_some());
+    assert!(password::kept_password_warning(&state, &web, &empty.parsed.spec).is_some());
+
+    commit(&mut state, |state| create_service(state, &app, &with_users("app", "")));
+    assert_eq!(state.users_secret_name(&state.services.all[&app]), Some("team"));
 }

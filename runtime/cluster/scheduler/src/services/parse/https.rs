@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use berth_wire::docker::service::ServiceSpec;
 use berth_wire::https::{
     CERTIFICATE_LABEL, HTTPS_LABEL, PORT_LABEL, PROTOCOL_LABEL, REDIRECT_LABEL, USERS_LABEL, is_https_label,
 };
@@ -27,9 +28,53 @@ const KNOWN_LABELS: [&str; 6] = [
     USERS_LABEL,
 ];
 
-/// Reads a service's HTTPS routes from its service labels and container labels; `None` without any route. A service
-/// label takes precedence over a container label. An empty label counts as unset, so that an empty variable in a
-/// Compose file can switch it off.
+/// What a spec says about the password of its routes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Users<'a> {
+    /// Nothing, so a password stays.
+    Unset,
+    /// The label is `none`.
+    Everybody,
+    /// The name of the secret with the passwords.
+    Secret(&'a str),
+}
+
+impl<'a> Users<'a> {
+    /// Reads the label, even if the spec has no route. Only then can it be invalid, and counts as unset.
+    pub(crate) fn of(spec: &'a ServiceSpec) -> Self {
+        let users = Self::parse(&spec.labels, &spec.task_template.container_spec.labels);
+        users.unwrap_or(Self::Unset)
+    }
+
+    /// The error does not repeat the value, which may be the passwords themselves.
+    fn parse(service: &'a Labels, container: &'a Labels) -> Result<Self, CommandError> {
+        match find_label(service, container, USERS_LABEL) {
+            None => Ok(Self::Unset),
+            Some("none") => Ok(Self::Everybody),
+            Some(name) if name.len() <= MAX_NAME_BYTES && is_alphanumeric_or(name, "-_.") => Ok(Self::Secret(name)),
+            Some(_) => Err(invalid(
+                USERS_LABEL,
+                "expected the name of a secret that holds an htpasswd file",
+            )),
+        }
+    }
+
+    pub(crate) fn secret(self) -> Option<&'a str> {
+        match self {
+            Self::Secret(name) => Some(name),
+            Self::Unset | Self::Everybody => None,
+        }
+    }
+}
+
+/// A service label takes precedence over a container label. An empty label counts as unset, so that an empty variable
+/// in a Compose file can switch a route off.
+fn find_label<'a>(service: &'a Labels, container: &'a Labels, name: &str) -> Option<&'a str> {
+    let value = service.get(name).or(container.get(name))?.trim();
+    (!value.is_empty()).then_some(value)
+}
+
+/// Reads a service's HTTPS routes from its service labels and container labels; `None` without any route.
 pub(super) fn parse_https(service: &Labels, container: &Labels) -> Result<Option<Https>, CommandError> {
     let names = service.keys().chain(container.keys());
     let mut https_names = names.filter(|name| is_https_label(name));
@@ -38,10 +83,7 @@ pub(super) fn parse_https(service: &Labels, container: &Labels) -> Result<Option
         return Err(invalid_value("label", unknown, &reason));
     }
 
-    let label = |name: &str| {
-        let value = service.get(name).or(container.get(name))?.trim();
-        (!value.is_empty()).then_some(value)
-    };
+    let label = |name| find_label(service, container, name);
     let routes = parse_routes(HTTPS_LABEL, label(HTTPS_LABEL))?;
     if routes.is_empty() {
         return Ok(None);
@@ -61,21 +103,10 @@ pub(super) fn parse_https(service: &Labels, container: &Labels) -> Result<Option
             Some(other) => return Err(invalid_value(PROTOCOL_LABEL, other, "expected http1 or h2c")),
         },
         certificate: label(CERTIFICATE_LABEL).map(str::to_owned),
-        users: label(USERS_LABEL).map(parse_secret_name).transpose()?,
+        users: Users::parse(service, container)?.secret().map(str::to_owned),
     };
     check_routes(&https)?;
     Ok(Some(https))
-}
-
-/// The error does not repeat the value, which may be the passwords themselves.
-fn parse_secret_name(text: &str) -> Result<String, CommandError> {
-    if text.len() > MAX_NAME_BYTES || !is_alphanumeric_or(text, "-_.") {
-        return Err(invalid(
-            USERS_LABEL,
-            "expected the name of a secret that holds an htpasswd file",
-        ));
-    }
-    Ok(text.to_owned())
 }
 
 fn parse_port(text: &str) -> Result<u16, CommandError> {

@@ -7,19 +7,20 @@ use berth_wire::cluster::Availability;
 use berth_wire::ids::ServiceId;
 use berth_wire::labels::DEPENDS_ON_LABEL;
 use berth_wire::maps::CollectMap as _;
-use berth_wire::message::{Advised, Message};
+use berth_wire::message::{Advised, Fragment, Message};
 use berth_wire::releases::{RollbackPlan, RollbackService};
 use berth_wire::transaction::Transaction;
 use serde_json::Value;
 
 use super::{Stack, has_tasks_of, is_in_first_attempt, is_settled};
 use crate::CommandError;
-use crate::causes::{Cause, ReleaseCause};
+use crate::causes::{Cause, HttpsCause, ReleaseCause};
 use crate::model::{Image, State, to_json};
 use crate::services::commands::{
     Deploy, create_service, remove_service, revision_of, update_service, update_with_order,
 };
-use crate::services::parse::{Options, ParsedSpec, mode_name, read};
+use crate::services::https::password;
+use crate::services::parse::{Options, ParsedSpec, Users, mode_name, read};
 use crate::services::secrets::may_return_to_removed;
 use crate::services::writers::written_sources;
 use crate::services::{Deployment, Release, ReleasedService, Revision, SecretKind, Service, TaskSpec, keys};
@@ -92,7 +93,7 @@ pub fn plan_rollback(
     Ok(plan)
 }
 
-fn warn(plan: &mut Advised<RollbackPlan>, warning: ReleaseCause) {
+fn warn(plan: &mut Advised<RollbackPlan>, warning: impl Fragment) {
     let text = plan.record_and_render(warning);
     plan.document.warnings.push(text);
 }
@@ -153,8 +154,17 @@ pub fn restore_service(
     check_secrets(state, present, &released.revision)?;
 
     let revision = revision_to_restore(state, present, released);
+    let mut parsed = spec_to_restore(target.service, &released.deployment, revision, max_replicas)?;
+    let created = Service::new(new_id.clone());
+    password::keep_in_rollback(
+        state,
+        present.unwrap_or(&created),
+        &mut parsed.spec,
+        &mut parsed.settings,
+    )?;
+
     let deploy = Deploy {
-        parsed: spec_to_restore(target.service, &released.deployment, revision, max_replicas)?,
+        parsed,
         image: Some((revision.image.clone(), revision.image_host.clone())),
         other_images: revision.other_images.clone(),
         mounted_images: revision.mounted_images.clone(),
@@ -450,6 +460,12 @@ impl Stack<'_> {
             for source in &self.written_by(service) - &written_sources(&released.revision.spec) {
                 let service_name = name.to_owned();
                 warn(plan, ReleaseCause::NoLongerWritten { service_name, source });
+            }
+
+            let [now, then] = [&service.current, &released.deployment].map(|one| Users::of(&one.spec).secret());
+            if let (Some(secret), None) = (now, then) {
+                let (service_name, secret) = (name.to_owned(), secret.to_owned());
+                warn(plan, HttpsCause::PasswordKept { service_name, secret });
             }
         }
 

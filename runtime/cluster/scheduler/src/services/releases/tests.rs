@@ -694,3 +694,39 @@ fn a_service_with_ports_is_no_script_even_if_it_has_finished() {
         assert_eq!(Stack::read(&shop.0, "shop").runs_once(&kept.deployment), expected);
     }
 }
+
+#[test]
+fn a_route_keeps_its_password_through_a_rollback_and_a_rename() {
+    let mut shop = Shop::with(&[]);
+    for feature in [crate::model::Feature::Https, crate::model::Feature::Teams] {
+        put(&mut shop.0, &feature.guard_key().unwrap(), &json!(true));
+    }
+    let deploy = |shop: &mut Shop, name: &str, image: &str, users: &str| {
+        let labels = json!({
+            COMPOSE_PROJECT_LABEL: "shop",
+            COMPOSE_SERVICE_LABEL: name,
+            "berth.https": "a.example",
+            "berth.https.port": "80",
+            "berth.https.users": users,
+        });
+        shop.deploy(name, image, &json!({ "Labels": labels }));
+    };
+    let users = |shop: &Shop, name: &str| {
+        let service = shop.0.services.find(name).unwrap();
+        shop.0.users_secret_name(service).map(str::to_owned)
+    };
+
+    shop.release(true, |shop| deploy(shop, "web", "v1", "none"));
+    shop.release(true, |shop| deploy(shop, "web", "v2", "team"));
+    assert!(shop.plan(1).unwrap().warnings.concat().contains("keeps the passwords"));
+    assert_eq!(shop.roll_back(), "v1");
+    assert_eq!(users(&shop, "shop_web").as_deref(), Some("team"));
+    assert_eq!(shop.rows(), "1 succeeded, 2 succeeded, 3 succeeded*");
+
+    shop.release(true, |shop| {
+        shop.deploy("db", "v1", &json!({}));
+        shop.remove("shop_web");
+        deploy(shop, "app", "v1", "");
+    });
+    assert_eq!(users(&shop, "shop_app").as_deref(), Some("team"));
+}
