@@ -166,3 +166,32 @@ fn native_commands_work_with_auth_enabled() {
     );
     assert_eq!(run(&["get", "/app/k"]).ok(), "1");
 }
+
+#[test]
+fn enabling_authentication_leaves_guests_only_what_they_were_granted() {
+    let open_part = ["role add guest", "role grant guest --path /open/* --read"];
+    let left_by_etcd = ["role add guest", "role grant guest --path /* --readwrite"];
+
+    for (earlier, readable) in [(&[][..], ""), (&open_part, "/open/k"), (&left_by_etcd, "")] {
+        let scratch = Scratch::new();
+        let store = Store::start(&berth(), &scratch);
+        let line_for_store = |line: &str| format!("--endpoints {} {line}", store.url());
+        let run = |line: &str| berth().run(&Vec::from_iter(line_for_store(line).split(' ')));
+
+        run("auth enable").assert_fails("No root user");
+        assert!(!run("role list").ok().contains("guest"));
+        for line in ["set /open/k 1", "set /private 1", "user add root:pw"]
+            .iter()
+            .chain(earlier)
+        {
+            run(line).ok();
+        }
+        run("auth enable").ok();
+
+        for key in ["/open/k", "/private"] {
+            assert_eq!(run(&format!("get {key}")).code == 0, key == readable, "{earlier:?}");
+            run(&format!("set {key} 2")).assert_fails("110");
+        }
+        run("-u root:pw role remove guest").ok();
+    }
+}

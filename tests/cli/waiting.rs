@@ -94,20 +94,7 @@ fn clients_do_not_retry_tls_or_auth_errors() {
         assert_eq!(refused.code, 2, "{args:?}: {}", refused.stderr);
         refused.assert_fails("it does not speak TLS");
     }
-    for args in [
-        &["user", "add", "root:secret"][..],
-        &["auth", "enable"],
-        &[
-            "--username",
-            "root:secret",
-            "role",
-            "revoke",
-            "guest",
-            "--path",
-            "/*",
-            "--readwrite",
-        ],
-    ] {
+    for args in [&["user", "add", "root:secret"][..], &["auth", "enable"]] {
         run(args).ok();
     }
     for args in waiting {

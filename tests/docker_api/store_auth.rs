@@ -22,7 +22,7 @@ fn engine_registers_containers_with_store_credentials() {
         &["role", "grant", "services", "--path", "/services*", "--readwrite"],
         &["user", "grant", "engine", "--roles", "services"],
         &["auth", "enable"],
-        &["-u", "root:pw", "role", "revoke", "guest", "--path", "/*", "--write"],
+        &["-u", "root:pw", "role", "grant", "guest", "--path", "/*", "--read"],
     ] {
         run(args).ok();
     }

@@ -51,7 +51,8 @@ fn join_and_leave_compare_authentication() {
     assert_rejected("enable it there first");
 
     messages(&hosts, 0, "user add root:pw");
-    assert_warns(&hosts, 0, "auth enable", "can still read and write all v2 keys");
+    messages(&hosts, 0, "auth enable");
+    messages(&hosts, 0, "-u root:pw role grant guest --path /* --readwrite");
     assert_rejected("requires authentication to write /*");
     assert!(!hosts.log(0).contains("a host has joined"));
     // This role does not fit in the request, so the joining host compares the stores, as it does for an older member.

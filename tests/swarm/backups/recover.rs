@@ -234,7 +234,13 @@ fn fill_production(site: &Site) {
     }
     site.write(0, "data", "file", "early");
     site.berth("volume backup").ok();
-    for line in ["user add root:secret", "auth enable", "volume backup"] {
+    for line in [
+        "user add root:secret",
+        "role add guest",
+        "role grant guest --path /* --read",
+        "auth enable",
+        "volume backup",
+    ] {
         site.berth(line).ok();
     }
     assert_eq!(snapshots_with(site, ".tar").len(), 1, "an image is saved once");

@@ -126,7 +126,6 @@ fn drain_before_switching_user_namespaces(site: &mut Site) {
 fn enable_authentication(site: &mut Site) {
     site.ok(0, "berth user add root:secret");
     site.ok(0, "berth auth enable");
-    site.ok(0, "berth --username root:secret role remove guest");
     site.fails(0, "berth set key value");
     site.replace_task("berth -H cluster compose restart");
     site.ok(0, "berth --username root:secret auth disable");

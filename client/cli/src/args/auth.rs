@@ -128,6 +128,8 @@ pub(crate) struct AuthArgs {
 #[derive(Debug, Clone, Copy, Subcommand)]
 pub(crate) enum AuthCommand {
     /// Check every request against its user's permissions; requires a user named root
+    ///
+    /// The role guest keeps the keys that you have granted it, unless it may read and write all.
     Enable,
     /// Disable authentication and allow all requests
     Disable,

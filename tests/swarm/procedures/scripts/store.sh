@@ -136,7 +136,7 @@ renew_the_certificate() {
     eventually says renewed v2 1 / -v
 }
 
-# Anonymous clients must lose their access only with the role guest. Root then reads the rows.
+# Anonymous clients must lose their access with this command. Root then reads the rows.
 expect_guest_until() {
     v2 1 /ledger/1
     "$@"
@@ -146,8 +146,8 @@ expect_guest_until() {
 
 enable_authentication() {
     echo secret | berth user add root
-    berth auth enable
-    expect_guest_until berth -u root:secret role remove guest
+    expect_guest_until berth auth enable
+    berth -u root:secret role remove guest
 }
 
 enable_authentication_with_etcdctl() {

@@ -10,6 +10,9 @@ use crate::exit::{Failure, Outcome};
 use crate::password;
 use crate::terminal::{print, print_diagnostic, print_line, write_stderr};
 
+/// The role of clients without credentials.
+const GUEST: &str = "guest";
+
 /// Runs a subcommand of `user`, and prints its result.
 pub(crate) async fn run_user_command(session: &StoreSession, command: UserCommand) -> Outcome {
     let client = session.client();
@@ -278,40 +281,78 @@ pub(crate) async fn run_auth_command(session: &StoreSession, command: AuthComman
         AuthCommand::Enable => (true, "Authentication Enabled"),
         AuthCommand::Disable => (false, "Authentication Disabled"),
     };
-    // Afterwards, only root may read the role.
-    let warning = match session.style() {
-        CliStyle::Berth if enabled => describe_guest_access(session).await,
+    // Afterwards, only root may read and change the role.
+    let notice = match session.style() {
+        CliStyle::Berth if enabled => restrict_guest(session).await?,
         CliStyle::Berth | CliStyle::Etcdctl => None,
     };
     let set = session.client().set_auth(enabled).await;
     set.map_err(|error| session.members_api_failure(error))?;
+
     print_line(message)?;
-    if let Some(access) = warning {
-        print_diagnostic(format!(
-            "warning: anonymous clients {access}, through the role guest: berth --username root role remove guest ends that"
-        ));
+    if let Some(notice) = notice {
+        print_diagnostic(notice);
     }
     Ok(0)
 }
 
-/// What anonymous clients can do once authentication is enabled; `None` if nothing.
-async fn describe_guest_access(session: &StoreSession) -> Option<String> {
-    let KeyPermissions { read, write } = match session.client().role("guest").await {
-        Ok(role) => role.permissions.kv,
-        // Enabling authentication creates the role.
+/// Leaves the role guest only what its operator has granted, before authentication is enabled: the store would create
+/// a missing one with access to all keys. Returns a notice unless the role was missing or empty.
+async fn restrict_guest(session: &StoreSession) -> Result<Option<String>, Failure> {
+    let client = session.client();
+    let failed = |error| session.members_api_failure(error);
+
+    // A command that fails changes no role.
+    if client.auth_enabled().await.map_err(failed)? {
+        return Ok(None);
+    }
+    let users = client.users().await.map_err(failed)?;
+    if !users.iter().any(|user| user.user == "root") {
+        return Err(Failure::usage("No root user available, please create one"));
+    }
+
+    let permissions = match client.role(GUEST).await {
         Err(MembersError::Refused { status: 404, .. }) => {
-            return Some("can still read and write all v2 keys".to_owned());
+            client.add_role(GUEST, Permissions::default()).await.map_err(failed)?;
+            return Ok(None);
         }
-        Err(_) => return Some("may still have access".to_owned()),
+        role => role.map_err(failed)?.permissions,
     };
+    if !is_etcds_default(&permissions.kv) {
+        return Ok(describe_guest_access(permissions.kv));
+    }
+
+    let change = RoleChange {
+        role: GUEST.to_owned(),
+        grant: None,
+        revoke: Some(permissions),
+    };
+    client.change_role(&change).await.map_err(failed)?;
+    Ok(Some(
+        "the role guest let everybody read and write all v2 keys, and is empty now".to_owned(),
+    ))
+}
+
+/// Whether the role is as the store creates it. It outlasts `auth disable`.
+fn is_etcds_default(KeyPermissions { read, write }: &KeyPermissions) -> bool {
+    [read, write]
+        .iter()
+        .all(|patterns| patterns.iter().flatten().eq(["/*"]))
+}
+
+/// The warning about what anonymous clients can do with these permissions; `None` if nothing.
+fn describe_guest_access(KeyPermissions { read, write }: KeyPermissions) -> Option<String> {
     let allowed = [("read", read), ("write", write)]
         .into_iter()
         .filter_map(|(verb, keys)| {
             let keys = keys.filter(|keys| !keys.is_empty())?;
             Some(format!("{verb} {}", keys.join(", ")))
         });
-    let allowed: Vec<String> = allowed.collect();
-    (!allowed.is_empty()).then(|| format!("can still {}", allowed.join(" and ")))
+    let allowed = allowed.reduce(|read, write| format!("{read} and {write}"))?;
+    Some(format!(
+        "warning: anonymous clients can still {allowed}, through the role guest: berth --username root role remove \
+         guest ends that"
+    ))
 }
 
 fn print_json(value: &impl Serialize) -> Outcome {

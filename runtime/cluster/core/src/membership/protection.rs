@@ -101,20 +101,18 @@ impl Protection {
             None => &closed,
         };
 
-        let remove_guest = Remedy::new("berth role remove guest");
         Some(match &self.guest {
             None => message!(
                 "authentication is disabled in this host's own store, so anonymous clients can read and write all \
-                 keys. Enable it: {} {} {}",
+                 keys. Enable it: {} {}",
                 Remedy::new("berth user add root"),
-                Remedy::new("berth auth enable"),
-                remove_guest
+                Remedy::new("berth auth enable")
             ),
             Some(after) => message!(
                 "the role guest of this host's own store lets anonymous clients {} without authentication. Remove \
                  it: {}",
                 added_permission(before, after)?,
-                remove_guest
+                Remedy::new("berth role remove guest")
             ),
         })
     }
