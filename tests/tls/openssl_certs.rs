@@ -260,3 +260,102 @@ fn run_berth_set(member: &Member, ca: &Path) -> String {
     let output = berth().run(&["--endpoints", &member.url(""), "--ca-file", &ca, "set", "/a", "1"]);
     format!("{}{}", output.stdout, output.stderr)
 }
+
+const CA_EXTENSIONS: &str = "basicConstraints=critical,CA:TRUE\nkeyUsage=keyCertSign\n";
+
+/// Intermediate CAs: name, issuer and further extensions.
+const CONSTRAINED_CAS: [(&str, &str, &str); 6] = [
+    (
+        "corp",
+        "ca",
+        "nameConstraints=critical,permitted;DNS:corp.test,permitted;email:corp.test,permitted;URI:corp.test,\
+         permitted;IP:127.0.0.0/255.0.0.0,excluded;email:boss@corp.test,excluded;URI:.vault.corp.test",
+    ),
+    ("team", "corp", "nameConstraints=permitted;email:.corp.test"),
+    ("wider", "corp", "nameConstraints=permitted;email:other.test"),
+    (
+        "open",
+        "ca",
+        "nameConstraints=critical,excluded;email:other.test,excluded;URI:other.test",
+    ),
+    (
+        "directory",
+        "ca",
+        "nameConstraints=permitted;dirName:base\n[base]\nCN=inside",
+    ),
+    (
+        "critical-directory",
+        "ca",
+        "nameConstraints=critical,permitted;dirName:base\n[base]\nCN=inside",
+    ),
+];
+
+/// A client's issuer and alternative names, and whether etcd accepts it. Its common name is `inside`.
+const CONSTRAINED_CLIENTS: [(&str, &str, bool); 21] = [
+    ("corp", "DNS:app.corp.test", true),
+    ("corp", "email:ann@corp.test", true),
+    ("corp", "email:ann@eu.corp.test,IP:127.0.0.9", true),
+    ("corp", "URI:spiffe://corp.test/app,DNS:*.corp.test", true),
+    ("corp", "URI:spiffe://vault.corp.test", true),
+    ("corp", "email:ann@other.test", false),
+    ("corp", "email:boss@corp.test", false),
+    ("corp", "URI:spiffe://other.test/corp.test", false),
+    ("corp", "URI:spiffe://a.vault.corp.test", false),
+    ("corp", "URI:urn:corp.test", false),
+    ("corp", "email:ann@corp.test,DNS:other.test", false),
+    ("corp", "email:ann@corp.test,IP:10.0.0.1", false),
+    ("corp", "email:ann@corp.test,IP:::1", false),
+    ("team", "email:ann@eu.corp.test", true),
+    ("team", "email:ann@corp.test", false),
+    ("wider", "email:ann@other.test", false),
+    ("open", "email:ann@corp.test,URI:spiffe://corp.test", true),
+    ("open", "email:ann@other.test", false),
+    ("open", "URI:spiffe://10.0.0.1", false),
+    ("directory", "email:ann@corp.test", true),
+    ("critical-directory", "email:ann@corp.test", false),
+];
+
+/// Issues `NAME.crt`, with the certificates of its issuers after its own.
+fn issue_with_chain(workdir: &OpensslDir, name: &str, issuer: &str, extensions: &str) {
+    workdir.issue(name, P256, issuer, extensions);
+    let path = |name| workdir.path(&format!("{name}.crt"));
+    let chain = [name, issuer].map(|name| fs::read_to_string(path(name)).unwrap());
+    fs::write(path(name), chain.concat()).unwrap();
+}
+
+#[test]
+fn name_constraints_bind_as_in_etcd() {
+    let scratch = Scratch::new();
+    let workdir = OpensslDir {
+        dir: scratch.path().to_owned(),
+    };
+    workdir.create_ca("ca", P256, "");
+    fs::copy(workdir.path("ca.crt"), workdir.path("trusted.crt")).unwrap();
+    workdir.issue("server", P256, "ca", "subjectAltName=IP:127.0.0.1\n");
+    workdir.issue("usual", P256, "ca", CLIENT_AUTH_EXTENSION);
+    for (name, issuer, constraints) in CONSTRAINED_CAS {
+        issue_with_chain(&workdir, name, issuer, &format!("{CA_EXTENSIONS}{constraints}\n"));
+    }
+
+    let args = file_flags(&[
+        ("cert-file", &workdir.path("server.crt")),
+        ("key-file", &workdir.path("server.key")),
+        ("trusted-ca-file", &workdir.path("trusted.crt")),
+    ]);
+    let member = Member::start(&scratch, "m0", &args);
+    let (_etcd, etcd_url) = start_etcd(&scratch, &workdir);
+    let urls = [member.url("/version"), format!("{etcd_url}/version")];
+    let verdicts = |name: &str, issuer: &str, alt_names: &str| {
+        let extensions = format!("{CLIENT_AUTH_EXTENSION}subjectAltName={alt_names}\n");
+        issue_with_chain(&workdir, name, issuer, &extensions);
+        urls.each_ref().map(|url| is_accepted(&workdir, name, url))
+    };
+
+    for (issuer, alt_names, expected) in CONSTRAINED_CLIENTS {
+        let verdicts = verdicts("inside", issuer, alt_names);
+        assert_eq!(verdicts, [expected; 2], "Berth and etcd: {alt_names} of {issuer}");
+    }
+
+    // etcd skips this constraint, and Berth does not.
+    assert_eq!(verdicts("outside", "directory", "email:ann@corp.test"), [false, true]);
+}

@@ -1,9 +1,8 @@
 //! Certificate chain validation by the rules of Go's `crypto/x509`, for certificates that webpki rejects:
-//! X.509 v1, CA certificates used as leaves, critical policy extensions, `anyExtendedKeyUsage`, and leaves
-//! that are directly in the trust store.
+//! X.509 v1, CA certificates used as leaves, critical policy extensions, `anyExtendedKeyUsage`, name constraints on
+//! mail addresses and URIs, and leaves that are directly in the trust store.
 //!
-//! Runs only after webpki has rejected a chain. Unsupported features (unknown critical extensions, name
-//! constraints) are rejected.
+//! Runs only after webpki has rejected a chain. Unknown critical extensions are rejected.
 
 use rustls::{CertificateError, Error};
 use rustls_pki_types::{CertificateDer, CertificateRevocationListDer, SignatureVerificationAlgorithm, UnixTime};
@@ -14,6 +13,7 @@ use x509_parser::prelude::FromDer as _;
 use x509_parser::revocation_list::CertificateRevocationList;
 use x509_parser::x509::{AlgorithmIdentifier, SubjectPublicKeyInfo, X509Version};
 
+use crate::constraints::{Constraints, MAX_COMPARISONS};
 use crate::names::parse;
 
 /// Maximum number of intermediate certificates.
@@ -44,6 +44,8 @@ struct ChainSearch<'a> {
     purpose: CertPurpose,
     now: i64,
     signatures: usize,
+    /// How many more names may be compared with name constraints.
+    comparisons_left: usize,
     /// Why the last candidate issuer was rejected.
     reason: CertificateError,
 }
@@ -64,13 +66,14 @@ pub(crate) fn verify_chain(
         purpose,
         now: i64::try_from(now.as_secs()).unwrap_or(i64::MAX),
         signatures: 0,
+        comparisons_left: MAX_COMPARISONS,
         reason: CertificateError::UnknownIssuer,
     };
     search.check_certificate(&leaf)?;
     if trust.roots.iter().any(|known| known == end_entity) {
         return search.check_trusted_leaf_revocation(&leaf);
     }
-    if search.chains_to_root(&leaf, 0) {
+    if search.chains_to_root(&[&leaf]) {
         return Ok(());
     }
     Err(search.reason.into())
@@ -85,6 +88,7 @@ fn is_supported_extension(parsed: &ParsedExtension<'_>) -> bool {
             | ParsedExtension::BasicConstraints(_)
             | ParsedExtension::SubjectAlternativeName(_)
             | ParsedExtension::CertificatePolicies(_)
+            | ParsedExtension::NameConstraints(_)
     )
 }
 
@@ -108,11 +112,8 @@ impl ChainSearch<'_> {
             {
                 return Err(CertificateError::InvalidPurpose);
             }
-            let is_unsupported = matches!(
-                parsed,
-                ParsedExtension::NameConstraints(_) | ParsedExtension::ParseError { .. }
-            );
-            if is_unsupported || (extension.critical && !is_supported_extension(parsed)) {
+            let is_malformed = matches!(parsed, ParsedExtension::ParseError { .. });
+            if is_malformed || (extension.critical && !is_supported_extension(parsed)) {
                 return Err(CertificateError::UnhandledCriticalExtension);
             }
         }
@@ -127,8 +128,14 @@ impl ChainSearch<'_> {
         uses.any || is_allowed
     }
 
-    /// Whether the certificate is signed by a trusted CA, directly or through intermediates.
-    fn chains_to_root(&mut self, certificate: &X509Certificate<'_>, depth: usize) -> bool {
+    /// Whether the last certificate of `chain`, which begins with the leaf, is signed by a trusted CA, directly or
+    /// through intermediates.
+    fn chains_to_root(&mut self, chain: &[&X509Certificate<'_>]) -> bool {
+        let Some((certificate, below)) = chain.split_last() else {
+            return false;
+        };
+        let depth = below.len();
+
         for trusted in [true, false] {
             if !trusted && depth == MAX_INTERMEDIATES {
                 break;
@@ -140,8 +147,9 @@ impl ChainSearch<'_> {
                 .cloned()
                 .collect();
             for issuer in issuers {
-                match self.check_issuer(&issuer, certificate, depth, trusted) {
-                    Ok(()) if trusted || self.chains_to_root(&issuer, depth + 1) => return true,
+                let checked = self.check_issuer(&issuer, certificate, depth, trusted);
+                match checked.and_then(|()| self.check_name_constraints(&issuer, chain)) {
+                    Ok(()) if trusted || self.chains_to_root(&[chain, &[&issuer]].concat()) => return true,
                     Ok(()) => {}
                     Err(reason) => self.reason = reason,
                 }
@@ -191,6 +199,26 @@ impl ChainSearch<'_> {
         }
 
         self.check_revocation(issuer, certificate)
+    }
+
+    /// Checks that `issuer` may vouch for the names of all certificates below it.
+    fn check_name_constraints(
+        &mut self,
+        issuer: &X509Certificate<'_>,
+        chain: &[&X509Certificate<'_>],
+    ) -> Result<(), CertificateError> {
+        for extension in issuer.extensions() {
+            let ParsedExtension::NameConstraints(parsed) = extension.parsed_extension() else {
+                continue;
+            };
+
+            let constraints = Constraints::new(extension, parsed)?;
+            let mut below = chain.iter();
+            if !below.all(|certificate| constraints.allow(certificate, &mut self.comparisons_left)) {
+                return Err(CertificateError::NotValidForName);
+            }
+        }
+        Ok(())
     }
 
     fn is_valid_signature(

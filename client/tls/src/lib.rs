@@ -6,6 +6,7 @@
 
 mod accept;
 mod chain;
+mod constraints;
 mod curves;
 mod expiry;
 mod files;
