@@ -74,6 +74,8 @@ fn each_registry_layout_writes_its_keys() {
         "-e",
         "PASSWORD=secret",
         "-e",
+        "SERVICE_PASSWORD=secret",
+        "-l",
         &format!("SERVICE_NOTE={long}"),
         "app",
         "sleep",

@@ -33,6 +33,7 @@ mod layouts;
 mod metadata;
 mod own_state;
 mod port_settings;
+mod private_attributes;
 mod registered_keys;
 mod renewal_schedule;
 mod resync;
@@ -73,6 +74,9 @@ pub use layouts::JSON_SUBDIR;
 use layouts::{HostSettings, single_writer_keys};
 pub use own_state::{StoredNodes, stored_nodes};
 pub use port_settings::PortSettings;
+pub(crate) use private_attributes::PRIVATE_ATTRIBUTES_DIRECTORY;
+pub use private_attributes::PrivateAttributes;
+use private_attributes::private_attributes_key;
 pub use registered_keys::RegisteredKeys;
 pub use renewal_schedule::LEASE_HEARTBEAT_INTERVAL;
 use renewal_schedule::aligned_delay;
@@ -195,6 +199,7 @@ fn container_keys(
 ) -> ContainerKeys {
     let self_registered = self_registered_keys(container, host_settings);
     let mut single_writer = layout_keys(container, |view| single_writer_keys(view, layouts, host_settings));
+    let private_attributes = private_attributes_key(container);
     let container = std::slice::from_ref(container);
 
     let mut instances = if layouts.contains(&RegistryLayout::Plain) {
@@ -207,6 +212,7 @@ fn container_keys(
     if leases {
         single_writer.extend(instance_documents(container, host_settings));
         single_writer.extend(self_registered.own);
+        single_writer.extend(private_attributes);
     }
     ContainerKeys {
         instances,

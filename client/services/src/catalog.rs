@@ -10,6 +10,7 @@
 //! No I/O.
 
 mod address;
+mod attributes;
 mod caller;
 mod names;
 mod ports;
@@ -21,6 +22,7 @@ pub use caller::{Caller, Reader, Who};
 pub use names::{Meaning, qualified_name, splits};
 use ports::PortRole;
 
+use crate::announce::PrivateAttributes;
 use crate::registrations::{Endpoint, InstanceInfo, LastWrite, Services};
 
 /// One port of one instance, as a caller gets it.
@@ -39,6 +41,8 @@ pub struct Entry<'a> {
     /// Set while the cache has only a part of a change. A reader that can wait asks again.
     pub pending: Option<Pending>,
     role: PortRole,
+    /// Not for every caller.
+    stored_private_attributes: Option<&'a PrivateAttributes>,
 }
 
 /// Why a caller does not see an instance.
@@ -191,7 +195,7 @@ impl Services {
     /// Decides whether and at which address the caller sees a candidate. `project_prefix` is set if the caller has
     /// asked for it as `PROJECT_NAME`.
     fn judge<'a>(
-        &self,
+        &'a self,
         caller: &Caller<'_>,
         name: &str,
         meaning: Meaning,
@@ -213,6 +217,7 @@ impl Services {
             None
         };
 
+        let instance = endpoint.instance.as_ref().filter(|one| one.has_private_attributes);
         Entry {
             key: candidate.key,
             project_prefix,
@@ -221,6 +226,7 @@ impl Services {
             verdict,
             pending,
             role: candidate.role,
+            stored_private_attributes: instance.and_then(|one| self.private_attributes.get(&one.id)),
         }
     }
 

@@ -8,6 +8,7 @@ mod instances;
 mod journal;
 mod listing;
 mod own_state;
+mod private_attributes;
 
 pub use cache::{Endpoint, Host, RoundRobinCounters, Service, Services, SharedServiceCache, is_service_name};
 pub use claims::LocalContainers;

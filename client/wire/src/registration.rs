@@ -114,8 +114,8 @@ pub struct RegisteredPort {
     pub protocol: String,
     /// The container's own `ip:port`; `None` if it uses the host network or is not running.
     pub address: Option<String>,
-    /// The host `ip:port`, if the port is published.
-    pub published: Option<String>,
+    /// The host's addresses at which the port is published. A wildcard covers only its own IP family.
+    pub published: Vec<SocketAddr>,
 }
 
 /// A port that a container has registered at its keys socket.

@@ -14,6 +14,7 @@ use super::known_keys::KeyWrite;
 use super::layouts::{HostSettings, SingleWriterKey};
 use super::metadata::InstanceMetadata;
 use super::port_settings::{PortSettings, differing_settings, separately_named_ports};
+use super::private_attributes::{has_private_attributes, omitted_private_attributes};
 use super::service_settings::{ServiceSettings, task_service};
 
 /// Subdirectory of the services prefix that holds each service instance's JSON metadata.
@@ -66,6 +67,13 @@ pub struct InstanceDocument {
     pub tags: Vec<String>,
     /// Custom attributes: the container's `SERVICE_*` settings that have no reserved meaning.
     pub attributes: BTreeMap<String, String>,
+    /// Whether none of them, here or in `port_settings`, can hold a secret. Engines before 0.5.0 included the values
+    /// of variables.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub attributes_are_public: bool,
+    /// Whether the container also has [`PrivateAttributes`](super::PrivateAttributes).
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub has_private_attributes: bool,
     /// What the container has said through Consul's API.
     #[serde(flatten)]
     pub details: Details,
@@ -107,6 +115,10 @@ pub struct PortDocument {
     /// If set, Consul's lists have the port only under this name.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub own_name: String,
+    /// Whether `SERVICE_<port>_NAME` gives it a name that the container has anyway. It then stands for that name, also
+    /// beside lower ports.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_preferred: bool,
 }
 
 impl InstanceDocument {
@@ -117,7 +129,7 @@ impl InstanceDocument {
             .ports
             .iter()
             .filter(|port| port.protocol == "tcp" && !self.unlisted);
-        tcp.filter(is_main).min_by_key(|port| port.port)
+        tcp.filter(is_main).min_by_key(|port| (!port.is_preferred, port.port))
     }
 
     /// The settings of a port, if they are not the document's own.
@@ -157,6 +169,7 @@ pub(super) fn exposed_documents(container: &Registration, host_settings: HostSet
         document.unlisted = container.chooses_ports() && !endpoints.iter().all(has_own_name);
         for port in &mut document.ports {
             port.own_name = separate_names.get(&port.port).copied().unwrap_or_default().to_owned();
+            port.is_preferred = ServiceSettings::new(container, port.port).has_main_name();
         }
         documents.push(document);
     }
@@ -208,7 +221,7 @@ pub(super) fn omitted_data_warnings(container: &Registration) -> Vec<String> {
         texts.extend(differing_settings(container, &offered).1);
         Some(texts)
     });
-    texts.flatten().collect()
+    texts.flatten().chain(omitted_private_attributes(container)).collect()
 }
 
 fn port_limit_warning(endpoints: &[&RegisteredPort]) -> Option<String> {
@@ -238,6 +251,7 @@ pub(super) fn describe_instance(
             warnings.push(reason);
         }
         warnings.extend(metadata.omitted.iter().cloned());
+        warnings.extend(omitted_private_attributes(container));
         warnings.extend(port_limit_warning(endpoints));
         warnings.extend(settings_warning);
         reason = warnings.join("; ");
@@ -252,6 +266,7 @@ pub(super) fn describe_instance(
     let has_bridge_address = ports.iter().any(|port| port.bridge || !port.direct.is_empty());
     let network = if has_bridge_address { host_settings.network } else { "" };
 
+    let has_attributes = !metadata.attributes.is_empty() || port_settings.iter().any(|own| !own.attributes.is_empty());
     let attributes = metadata.attributes.into_iter();
     let mut document = InstanceDocument {
         service: service.to_owned(),
@@ -264,6 +279,8 @@ pub(super) fn describe_instance(
         project: settings.project().to_owned(),
         tags: metadata.tags,
         attributes: attributes.map(|(name, value)| (name, value.to_owned())).collect_map(),
+        attributes_are_public: has_attributes,
+        has_private_attributes: state != STATE_IGNORED && has_private_attributes(container),
         has_health_check: container.has_health_check(),
         ports,
         port_settings,
@@ -314,6 +331,7 @@ fn build_port_document(
         bridge: !host_settings.network.is_empty() && endpoint.address.as_ref() == Some(&address),
         address,
         own_name: String::new(),
+        is_preferred: false,
     }
 }
 

@@ -133,20 +133,13 @@ pub(super) fn choose_primary<'a>(
         .copied()
 }
 
-/// The address to register for a container port: the host's advertised address if the port is published on
-/// it, otherwise the container's own. Returns the reason as an error if the port is unreachable.
+/// The address to register for a container port: where it is published, if this host advertises an address and other
+/// hosts can connect there, and otherwise the container's own. Returns the reason as an error if the port is
+/// unreachable.
 pub(super) fn address_to_register(endpoint: &RegisteredPort, advertised: Option<&str>) -> Result<String, &'static str> {
-    let at_host = |host: &str, port: u16| match host.parse::<Ipv6Addr>() {
-        Ok(host) => format!("[{host}]:{port}"),
-        Err(_) => format!("{host}:{port}"),
-    };
-    let published = endpoint
-        .published
-        .as_deref()
-        .and_then(|text| text.parse::<SocketAddr>().ok());
-
+    let published = advertised.and_then(|host| published_address(&endpoint.published, host));
     let address = match (advertised, published, &endpoint.address) {
-        (Some(host), Some(published), _) if !published.ip().is_loopback() => at_host(host, published.port()),
+        (_, Some(published), _) => published,
         (_, _, Some(own)) => own.clone(),
         (Some(host), _, None) => at_host(host, endpoint.port),
         (None, _, None) => {
@@ -159,6 +152,36 @@ pub(super) fn address_to_register(endpoint: &RegisteredPort, advertised: Option<
     match why_unreachable(&address) {
         Some(reason) => Err(reason),
         None => Ok(address),
+    }
+}
+
+/// Where other hosts connect to a port with these bindings; `None` if none of them serves other hosts.
+///
+/// The advertised address is preferred, since all hosts reach it, and then another one of its IP family.
+fn published_address(bindings: &[SocketAddr], advertised: &str) -> Option<String> {
+    let advertised_ip = advertised.parse::<IpAddr>().ok();
+    // A host's name may resolve to either family.
+    let has_its_family = |binding: &&SocketAddr| advertised_ip.is_none_or(|ip| ip.is_ipv4() == binding.is_ipv4());
+    let covers_it = |binding: &&SocketAddr| binding.ip().is_unspecified() || Some(binding.ip()) == advertised_ip;
+
+    let covering = bindings.iter().filter(has_its_family).filter(covers_it);
+    if let Some(binding) = covering.min_by_key(|binding| binding.is_ipv6()) {
+        return Some(at_host(advertised, binding.port()));
+    }
+
+    let routable = bindings.iter().filter(|binding| match binding.ip() {
+        ip if ip.is_unspecified() || ip.is_loopback() => false,
+        IpAddr::V6(ip) => !ip.is_unicast_link_local(),
+        IpAddr::V4(_) => true,
+    });
+    let binding = routable.min_by_key(|binding| (!has_its_family(binding), binding.is_ipv6()))?;
+    Some(binding.to_string())
+}
+
+fn at_host(host: &str, port: u16) -> String {
+    match host.parse::<Ipv6Addr>() {
+        Ok(host) => format!("[{host}]:{port}"),
+        Err(_) => format!("{host}:{port}"),
     }
 }
 
@@ -188,33 +211,56 @@ fn default_route_address() -> Option<IpAddr> {
 mod tests {
     use super::*;
 
-    #[test]
-    fn selects_reachable_address_for_port() {
-        let port = |address: Option<&str>, published: Option<&str>| RegisteredPort {
+    const OWN: &str = "172.29.0.2:80";
+
+    fn port(address: Option<&str>, bindings: &str) -> RegisteredPort {
+        RegisteredPort {
             port: 80,
             protocol: "tcp".to_owned(),
             address: address.map(str::to_owned),
-            published: published.map(str::to_owned),
-        };
-        let own = Some("172.29.0.2:80");
-        for (endpoint, advertised, expected) in [
-            (port(own, Some("0.0.0.0:8000")), None, "172.29.0.2:80"),
-            (port(own, Some("0.0.0.0:8000")), Some("10.0.0.1"), "10.0.0.1:8000"),
-            (port(own, Some("[::]:8000")), Some("fd00::1"), "[fd00::1]:8000"),
-            (port(own, Some("127.0.0.1:8000")), Some("10.0.0.1"), "172.29.0.2:80"),
-            (port(own, None), Some("10.0.0.1"), "172.29.0.2:80"),
-            (port(None, None), Some("a.example"), "a.example:80"),
-        ] {
-            assert_eq!(address_to_register(&endpoint, advertised).as_deref(), Ok(expected));
+            published: Vec::from_iter(bindings.split_whitespace().map(|text| text.parse().unwrap())),
         }
+    }
+
+    #[test]
+    fn a_port_is_registered_where_it_accepts_connections() {
+        for (bindings, advertised, expected) in [
+            ("", "10.0.0.1", OWN),
+            ("0.0.0.0:8000 [::]:8000", "10.0.0.1", "10.0.0.1:8000"),
+            ("0.0.0.0:8000 [::]:8000", "fd00::1", "[fd00::1]:8000"),
+            ("[::]:8006 0.0.0.0:8004", "10.0.0.1", "10.0.0.1:8004"),
+            ("[::]:8006 0.0.0.0:8004", "a.example", "a.example:8004"),
+            ("[::]:8000", "10.0.0.1", OWN),
+            ("0.0.0.0:8000", "fd00::1", OWN),
+            ("10.0.0.9:8000", "10.0.0.1", "10.0.0.9:8000"),
+            ("10.0.0.9:8000", "a.example", "10.0.0.9:8000"),
+            ("[fd00::9]:8000", "10.0.0.1", "[fd00::9]:8000"),
+            ("10.0.0.9:8009 10.0.0.1:8001", "10.0.0.1", "10.0.0.1:8001"),
+            ("[fd00::9]:8006 10.0.0.9:8004", "10.0.0.1", "10.0.0.9:8004"),
+            ("10.0.0.9:8004 [fd00::9]:8006", "fd00::1", "[fd00::9]:8006"),
+            ("127.0.0.1:8000 [::1]:8000 [fe80::1]:8000", "10.0.0.1", OWN),
+            ("127.0.0.1:8001 0.0.0.0:8000", "10.0.0.1", "10.0.0.1:8000"),
+        ] {
+            let found = address_to_register(&port(Some(OWN), bindings), Some(advertised));
+            assert_eq!(found.as_deref(), Ok(expected), "{bindings} at {advertised}");
+        }
+
+        let without_advertised_address = address_to_register(&port(Some(OWN), "0.0.0.0:8000"), None);
+        assert_eq!(without_advertised_address.as_deref(), Ok(OWN));
+        let in_host_network = address_to_register(&port(None, ""), Some("a.example"));
+        assert_eq!(in_host_network.as_deref(), Ok("a.example:80"));
+    }
+
+    #[test]
+    fn an_address_that_no_other_host_reaches_is_refused() {
         for (endpoint, advertised) in [
-            (port(own, Some("0.0.0.0:8000")), Some("127.0.0.1")),
-            (port(own, Some("0.0.0.0:8000")), Some("::1")),
-            (port(own, Some("0.0.0.0:8000")), Some("Localhost.")),
-            (port(None, None), Some("0.0.0.0")),
-            (port(Some("[::ffff:127.1.2.3]:80"), None), None),
-            (port(Some("[::]:80"), None), None),
-            (port(Some(":80"), None), None),
+            (port(Some(OWN), "0.0.0.0:8000"), Some("127.0.0.1")),
+            (port(Some(OWN), "[::]:8000"), Some("::1")),
+            (port(Some(OWN), "0.0.0.0:8000"), Some("Localhost.")),
+            (port(None, ""), Some("0.0.0.0")),
+            (port(Some("[::ffff:127.1.2.3]:80"), ""), None),
+            (port(Some("[::]:80"), ""), None),
+            (port(Some(":80"), ""), None),
         ] {
             assert!(
                 address_to_register(&endpoint, advertised).is_err(),

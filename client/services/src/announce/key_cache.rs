@@ -189,7 +189,7 @@ mod tests {
                 port: 80,
                 protocol: "tcp".to_owned(),
                 address: (name != "host").then(String::new),
-                published: None,
+                published: Vec::new(),
             }],
             ..Registration::default()
         })

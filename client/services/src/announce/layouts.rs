@@ -240,7 +240,7 @@ mod tests {
             port: *port,
             protocol: (*protocol).to_owned(),
             address: Some(format!("10.0.0.2:{port}")),
-            published: None,
+            published: Vec::new(),
         };
         let variables = variables.iter();
         Registration {
@@ -267,7 +267,7 @@ mod tests {
 
     #[test]
     fn json_layout_includes_tags_and_attributes() {
-        let variables = [
+        let labels = [
             ("SERVICE_NAME", "api"),
             ("SERVICE_TAGS", r"a,,b\,c"),
             ("SERVICE_REGION", "us"),
@@ -278,8 +278,10 @@ mod tests {
             r#"{"service":"api","name":"one","container":"0123456789ab","port":80,"protocol":"tcp","#,
             r#""address":"10.0.0.2:80","tags":["a","b,c"],"attributes":{"region":"eu"}}"#
         );
+        let mut container = test_container(&[(80, "tcp")], &labels);
+        container.labels = std::mem::take(&mut container.service_variables);
         assert_eq!(
-            keys_for_layout(test_container(&[(80, "tcp")], &variables), RegistryLayout::Json),
+            keys_for_layout(container, RegistryLayout::Json),
             [key_value_pair("/services/_json/api/0123456789ab-80-tcp", value)]
         );
     }

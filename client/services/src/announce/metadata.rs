@@ -24,37 +24,46 @@ pub(super) struct InstanceMetadata<'a> {
 }
 
 impl<'a> InstanceMetadata<'a> {
-    /// Collects a port's tags and attributes, omitting those over the size limits.
+    /// Collects a port's tags and public attributes, omitting those over the size limits.
     pub(super) fn from_settings(settings: &ServiceSettings<'a>) -> Self {
-        let (tags, attributes) = (settings.tags(), settings.attributes());
+        let (tags, attributes) = (settings.tags(), settings.public_attributes());
         let lengths = tags.iter().map(String::len);
         let lengths = lengths.chain(attributes.iter().map(|(key, value)| key.len() + value.len()));
         let mut kept = select_entries_that_fit(&lengths.collect::<Vec<_>>()).into_iter();
         let mut metadata = Self::default();
-        let mut leave_out = |name: String| metadata.omitted.push(format!("{name} is too long and is left out"));
         for tag in tags {
             if kept.next().unwrap_or_default() {
                 metadata.tags.push(tag);
             } else {
                 let preview: String = tag.chars().take(PREVIEW_CHARS).collect();
-                leave_out(format!("the tag {preview:?}… of {} bytes", tag.len()));
+                metadata
+                    .omitted
+                    .push(size_warning(&format!("the tag {preview:?}…"), &tag));
             }
         }
         for (key, value) in attributes {
             if kept.next().unwrap_or_default() {
                 metadata.attributes.insert(key, value);
             } else {
-                let name = key.to_uppercase();
-                leave_out(format!("SERVICE_{name} of {} bytes", value.len()));
+                metadata.omitted.push(attribute_warning(&key, value));
             }
         }
         metadata
     }
 }
 
+/// The warning that an attribute is omitted for its size.
+pub(super) fn attribute_warning(name: &str, value: &str) -> String {
+    size_warning(&format!("SERVICE_{}", name.to_uppercase()), value)
+}
+
+fn size_warning(subject: &str, value: &str) -> String {
+    format!("{subject} of {} bytes is too long and is left out", value.len())
+}
+
 /// Given the lengths of tags and attributes, returns which of them to keep within the size limits. Shorter
 /// ones take priority.
-fn select_entries_that_fit(lengths: &[usize]) -> Vec<bool> {
+pub(super) fn select_entries_that_fit(lengths: &[usize]) -> Vec<bool> {
     let mut shortest_first: Vec<usize> = (0..lengths.len()).collect();
     shortest_first.sort_by_key(|at| lengths[*at]);
     let (mut kept, mut sum) = (vec![false; lengths.len()], 0);
@@ -73,10 +82,10 @@ mod tests {
 
     #[test]
     fn only_oversized_entries_are_omitted() {
-        let variable = |name: &str, length: usize| (format!("SERVICE_{name}"), "x".repeat(length));
-        let texts = |variables: &[(String, String)]| {
+        let label = |name: &str, length: usize| (format!("SERVICE_{name}"), "x".repeat(length));
+        let texts = |labels: &[(String, String)]| {
             let container = Registration {
-                service_variables: variables.iter().cloned().collect(),
+                labels: labels.iter().cloned().collect(),
                 ..Registration::default()
             };
             let texts = InstanceMetadata::from_settings(&ServiceSettings::new(&container, 80));
@@ -84,15 +93,15 @@ mod tests {
             (kept, texts.omitted.join(", "))
         };
         let tags = ("SERVICE_TAGS".to_owned(), "a,b".to_owned());
-        let rule = variable("RULE", 8 << 10);
+        let rule = label("RULE", 8 << 10);
         assert_eq!(texts(&[tags.clone(), rule.clone()]), (3, String::new()));
         let warning = "SERVICE_CERT of 17408 bytes is too long and is left out";
         assert_eq!(
-            texts(&[tags.clone(), rule, variable("CERT", 17 << 10)]),
+            texts(&[tags.clone(), rule, label("CERT", 17 << 10)]),
             (3, warning.to_owned())
         );
         // The total exceeds the limit, so one attribute is omitted.
-        let mut many: Vec<_> = (0..8).map(|at| variable(&format!("A{at}"), 9 << 10)).collect();
+        let mut many: Vec<_> = (0..8).map(|at| label(&format!("A{at}"), 9 << 10)).collect();
         many.push(tags);
         let (kept, warning) = texts(&many);
         assert_eq!((kept, warning.matches("left out").count()), (9, 1), "{warning}");

@@ -53,7 +53,7 @@ fn ports_by_service(
             port,
             protocol,
             address: Some(registered.address.to_string()),
-            published: exposed.and_then(|exposed| exposed.published.clone()),
+            published: exposed.map(|exposed| exposed.published.clone()).unwrap_or_default(),
         });
     }
     services

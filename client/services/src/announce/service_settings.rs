@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use berth_wire::keys_labels::PROJECT_LABEL;
 use berth_wire::labels::{COMPOSE_PROJECT_LABEL, COMPOSE_SERVICE_LABEL, ONE_OFF_LABEL, STACK_LABEL};
+use berth_wire::maps::CollectMap as _;
 use berth_wire::registration::details::Description;
 pub use berth_wire::registration::key_segment_error;
 use berth_wire::registration::{MAX_NAME_BYTES, Registration, SelfRegisteredPort};
@@ -80,8 +81,16 @@ impl<'a> ServiceSettings<'a> {
     /// The name in `SERVICE_<port>_NAME`, if it is valid, and none that the container has anyway.
     pub(super) fn separate_name(&self) -> Option<&'a str> {
         let [per_port, _] = self.port_and_container_setting("NAME");
-        let name = per_port.filter(|name| key_segment_error(name).is_none())?;
+        per_port.filter(|name| key_segment_error(name).is_none() && !self.is_main_name(name))
+    }
 
+    /// Whether `SERVICE_<port>_NAME` repeats a name that the container has anyway.
+    pub(super) fn has_main_name(&self) -> bool {
+        let [per_port, _] = self.port_and_container_setting("NAME");
+        per_port.is_some_and(|name| self.is_main_name(name))
+    }
+
+    fn is_main_name(&self, name: &str) -> bool {
         let base_name = task_service(self.container).unwrap_or(&self.container.name);
         let without_stack = base_name
             .strip_prefix(self.project())
@@ -89,7 +98,7 @@ impl<'a> ServiceSettings<'a> {
         let mut main_names = [Some(base_name), without_stack, self.name_for_all_ports()]
             .into_iter()
             .flatten();
-        (!main_names.any(|main| main.eq_ignore_ascii_case(name))).then_some(name)
+        main_names.any(|main| main.eq_ignore_ascii_case(name))
     }
 
     /// Whether `SERVICE_<port>_NAME` names this port.
@@ -162,29 +171,24 @@ impl<'a> ServiceSettings<'a> {
         project.unwrap_or_default()
     }
 
-    /// All other `SERVICE_*` settings, keyed by lower-case name. Per-port settings override container-wide ones.
-    pub(super) fn attributes(&self) -> BTreeMap<String, &'a str> {
-        let (mut for_all_ports, mut per_port) = (BTreeMap::new(), BTreeMap::new());
+    /// The other `SERVICE_*` settings that everybody may read, by lower-case name.
+    pub(super) fn public_attributes(&self) -> BTreeMap<String, &'a str> {
+        let settings = |all: &'a BTreeMap<String, String>, are_variables: bool| {
+            all.iter().filter_map(move |(name, value)| {
+                let name = without_prefix(name)?;
+                let is_private = are_variables && is_private_attribute(&name, value);
+                Some((name, (!is_private).then_some(value.as_str())))
+            })
+        };
+
         // Environment variables come last, so they override labels.
-        for (name, value) in self.container.labels.iter().chain(&self.container.service_variables) {
-            let Some(setting) = name.strip_prefix("SERVICE_").map(str::to_lowercase) else {
-                continue;
-            };
-            let with_port = setting.split_once('_');
-            let with_port = with_port.and_then(|(port, setting)| Some((port.parse::<u16>().ok()?, setting)));
-            match with_port {
-                Some((port, setting)) if port == self.port => {
-                    per_port.insert(setting.to_owned(), value.as_str());
-                }
-                Some(_) => {}
-                None => {
-                    for_all_ports.insert(setting, value.as_str());
-                }
-            }
-        }
-        for_all_ports.extend(per_port);
-        for_all_ports.retain(|setting, _| !RESERVED_SETTINGS.contains(&setting.as_str()));
-        for_all_ports
+        let labels = settings(&self.container.labels, false);
+        let variables = settings(&self.container.service_variables, true);
+        let attributes = settings_for_port(labels.chain(variables), self.port).into_iter();
+        attributes
+            .filter(|(name, _)| !RESERVED_SETTINGS.contains(&name.as_str()))
+            .filter_map(|(name, public_value)| Some((name, public_value?)))
+            .collect_map()
     }
 
     /// The values of `SERVICE_<port>_<setting>` and `SERVICE_<setting>`.
@@ -217,6 +221,40 @@ impl<'a> ServiceSettings<'a> {
         self.compose_label(COMPOSE_SERVICE_LABEL)
             .filter(|_| !one_off.eq_ignore_ascii_case("true"))
     }
+}
+
+/// A `SERVICE_*` setting's name in lower case, without that prefix; `None` for any other name.
+pub(super) fn without_prefix(name: &str) -> Option<String> {
+    name.strip_prefix("SERVICE_").map(str::to_lowercase)
+}
+
+/// Splits a name such as `80_region` into its port, if it has one, and the setting.
+fn split_port(name: &str) -> (Option<u16>, &str) {
+    let with_port = name.split_once('_');
+    let with_port = with_port.and_then(|(port, setting)| Some((Some(port.parse().ok()?), setting)));
+    with_port.unwrap_or((None, name))
+}
+
+/// The settings that apply to a port, from names [`without_prefix`]. Its own override container-wide ones.
+pub(super) fn settings_for_port<V>(settings: impl Iterator<Item = (String, V)>, port: u16) -> BTreeMap<String, V> {
+    let (mut for_all_ports, mut per_port) = (BTreeMap::new(), BTreeMap::new());
+    for (name, value) in settings {
+        match split_port(&name) {
+            (None, setting) => drop(for_all_ports.insert(setting.to_owned(), value)),
+            (Some(own), setting) if own == port => drop(per_port.insert(setting.to_owned(), value)),
+            (Some(_), _) => {}
+        }
+    }
+    for_all_ports.extend(per_port);
+    for_all_ports
+}
+
+/// Whether a variable, by its name [`without_prefix`], is an attribute that may hold a secret. A weight is none: every
+/// SRV record shows it.
+pub(super) fn is_private_attribute(name: &str, value: &str) -> bool {
+    let (_, setting) = split_port(name);
+    let is_weight = setting == "weight" && value.parse::<u16>().is_ok();
+    !RESERVED_SETTINGS.contains(&setting) && !is_weight
 }
 
 /// Reads a label of a task. A container that has only inherited the labels, as by `docker commit`, has another name.

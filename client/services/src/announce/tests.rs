@@ -4,6 +4,7 @@ mod decisions;
 mod documents;
 mod hostile;
 mod known_keys;
+mod private_attributes;
 mod services;
 mod transactions;
 mod v3;
@@ -186,7 +187,7 @@ fn test_container(name: &str, address: &str) -> Registration {
             port: 80,
             protocol: "tcp".to_owned(),
             address: Some(format!("{address}:80")),
-            published: None,
+            published: Vec::new(),
         }],
         ..Registration::default()
     }
@@ -418,7 +419,7 @@ fn one_key_for_each_port() {
         port: 53,
         protocol: "udp".to_owned(),
         address: Some("10.0.0.2:53".to_owned()),
-        published: Some("0.0.0.0:53".to_owned()),
+        published: vec![([0, 0, 0, 0], 53).into()],
     });
     let keys = desired_instances(&[web], "/services", None);
     let keys: Vec<_> = keys

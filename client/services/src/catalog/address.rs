@@ -95,7 +95,7 @@ impl Caller<'_> {
         };
         let direct = endpoint
             .direct
-            .filter(|own| self.is_local() && is_in_reach(own) && self.translate(*own) == Some(*own));
+            .filter(|own| self.is_local() && is_in_reach(own) && self.translate(endpoint, *own) == Some(*own));
         if let Some(direct) = direct
             && self.connecting_container().is_some()
         {
@@ -104,7 +104,7 @@ impl Caller<'_> {
 
         let registered = match &endpoint.host {
             Host::Address(address) => {
-                let translated = self.translate((*address, endpoint.host_port).into());
+                let translated = self.translate(endpoint, (*address, endpoint.host_port).into());
                 Address::at(translated.filter(is_in_reach)?)
             }
             name @ Host::Name(_) => Address {
@@ -121,7 +121,9 @@ impl Caller<'_> {
 
     /// Such a port leads to any task of the service.
     fn through_mesh(&self, endpoint: &Endpoint) -> Option<Address> {
-        Some(Address::at(self.translate(self.network()?.service_port(endpoint)?)?))
+        Some(Address::at(
+            self.translate(endpoint, self.network()?.service_port(endpoint)?)?,
+        ))
     }
 
     /// Whether the host itself has a route to the registered address.
@@ -129,10 +131,12 @@ impl Caller<'_> {
         endpoint.is_reachable(self.local)
     }
 
-    /// The address that a container's networks allow instead of `target`.
-    fn translate(&self, target: SocketAddr) -> Option<SocketAddr> {
+    /// The address that a container's networks allow instead of `target`, which is one of the endpoint's.
+    fn translate(&self, endpoint: &Endpoint, target: SocketAddr) -> Option<SocketAddr> {
         let container = self.connecting_container();
-        container.map_or(Some(target), |(id, engine)| engine.reachable_address(id, target))
+        container.map_or(Some(target), |(id, engine)| {
+            engine.reachable_address(id, target, &endpoint.protocol)
+        })
     }
 
     /// Until its key is deleted, the address of a container that has exited seems to be external, and so reachable.

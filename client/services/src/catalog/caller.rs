@@ -1,6 +1,5 @@
 //! Who asks the catalog, by which protocol, and what it may read.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use berth_wire::access::{CallingContainer, LocalEngine};
@@ -26,8 +25,10 @@ pub enum Reader {
 /// Where a lookup comes from.
 #[derive(Debug, Clone, Copy)]
 pub enum Who<'a> {
-    /// A program on this host.
+    /// A program on this host, of any user.
     Host,
+    /// A program on this host whose user may read all keys.
+    Root,
     /// A container of this host.
     Container(&'a CallingContainer),
     /// A client of this host's DNS port.
@@ -42,7 +43,6 @@ pub struct Caller<'a> {
     pub(super) local: Option<&'a LocalContainers>,
     /// Whether it reaches containers through their hosts, and so needs no route to them.
     pub(super) has_tunnel: bool,
-    directory: &'a str,
     is_on_default_network: bool,
     network: Option<Arc<Network>>,
 }
@@ -60,7 +60,6 @@ impl SharedServiceCache {
             who,
             local,
             has_tunnel: false,
-            directory: self.directory(),
             is_on_default_network,
             network: network::current(),
         }
@@ -92,7 +91,7 @@ impl<'a> Caller<'a> {
     pub(super) fn container(&self) -> Option<&'a CallingContainer> {
         match self.who {
             Who::Container(container) => Some(container),
-            Who::Host | Who::OtherMachine => None,
+            Who::Host | Who::Root | Who::OtherMachine => None,
         }
     }
 
@@ -108,7 +107,7 @@ impl<'a> Caller<'a> {
                 id: &container.id,
                 is_on_default_network: self.is_on_default_network,
             },
-            Who::Host | Who::Container(_) => Client::Host,
+            Who::Host | Who::Root | Who::Container(_) => Client::Host,
             Who::OtherMachine => Client::OtherMachine,
         }
     }
@@ -127,17 +126,6 @@ impl<'a> Caller<'a> {
     pub fn attachment(&self) -> (bool, bool) {
         let mut addresses = self.container().into_iter().flat_map(|container| &container.addresses);
         (self.is_on_default_network, addresses.any(|address| address.is_ipv6()))
-    }
-
-    /// An instance's `SERVICE_…` settings, if the caller may read them. Variables of that name may hold secrets.
-    pub fn attributes<'i>(&self, instance: &'i InstanceInfo) -> Option<&'i BTreeMap<String, String>> {
-        let reads_all = match self.who {
-            Who::Host => true,
-            Who::Container(container) => container.scope.may_read(self.directory.as_bytes(), true),
-            Who::OtherMachine => false,
-        };
-        let project = instance.project.as_deref();
-        (reads_all || project.is_none() || project == self.project()).then_some(&instance.attributes)
     }
 
     /// Whether an instance runs on this host.

@@ -213,5 +213,10 @@ fn main_port(caller: &Caller<'_>, instance: &Instance) -> Option<u16> {
             .is_some_and(|own| own.is_listed_as(&own.service));
         is_listed && endpoint.protocol == "tcp" && caller.reaches(endpoint)
     };
-    instance.endpoints.iter().filter(is_main).map(|one| one.port).min()
+    instance
+        .endpoints
+        .iter()
+        .filter(is_main)
+        .min_by_key(|one| one.rank())
+        .map(|one| one.port)
 }

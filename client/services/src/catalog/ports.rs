@@ -55,11 +55,11 @@ pub(super) fn choose(reader: Reader, entries: &mut Vec<Entry<'_>>) {
     }
 }
 
-/// Each document counts with the lowest TCP port that the caller reaches, or a proxy would send pages to a port for
+/// Each document counts with only the first TCP port that the caller reaches, or a proxy would send pages to a port for
 /// metrics.
 fn keep_main_ports(entries: &mut Vec<Entry<'_>>) {
     entries.retain(|entry| entry.role != PortRole::Further && entry.endpoint.protocol == "tcp");
-    entries.sort_by_key(|entry| entry.endpoint.port);
+    entries.sort_by_key(|entry| entry.endpoint.rank());
 
     let mut documents = BTreeSet::new();
     entries.retain(|entry| match entry.instance() {

@@ -17,7 +17,7 @@ use super::claims::{AddressClaim, AddressOwner, LocalContainers, container_id_in
 use super::instances::{InstanceInfo, Instances, ReachabilityMap, parse_instances};
 use super::journal::{Deletion, Journal, LastWrite};
 use super::own_state::OwnState;
-use crate::announce::{INSTANCES_SUBDIR, parse_endpoint_key};
+use crate::announce::{INSTANCES_SUBDIR, PrivateAttributes, parse_endpoint_key};
 use crate::network::{self, Target};
 
 /// A key and its instance document arrive through separate watches. After this long, a new read decides whether
@@ -52,6 +52,8 @@ pub struct Services {
     pub(crate) directory: Arc<str>,
     by_name: BTreeMap<Vec<u8>, Service>,
     pub(crate) instances: Instances,
+    /// By short container ID.
+    pub(crate) private_attributes: BTreeMap<String, PrivateAttributes>,
     pub(crate) own_state: Option<Box<OwnState>>,
     pub(super) journal: Journal,
     /// Asks for a new read of the instance documents.
@@ -576,6 +578,12 @@ impl Endpoint {
     pub fn is_at_own_address(&self) -> bool {
         let own = self.target.as_ref().map(|target| Host::Address(target.address.into()));
         own.as_ref() == Some(&self.host)
+    }
+
+    /// Orders the ports that can stand for an instance: those that name their service come first, then lower ones.
+    pub fn rank(&self) -> impl Ord + use<> {
+        let is_preferred = self.instance.as_ref().is_some_and(|instance| instance.is_preferred);
+        (!is_preferred, self.port)
     }
 
     /// Its instance, if that is a container.

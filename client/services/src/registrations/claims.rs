@@ -112,9 +112,14 @@ impl AddressClaim {
 impl LocalContainers {
     /// Whether the container with this short ID is one of them.
     pub(crate) fn runs(&self, id: &str) -> bool {
+        self.registration(id).is_some()
+    }
+
+    /// The registration of the container with this short ID, if it is one of them.
+    pub(crate) fn registration(&self, id: &str) -> Option<Arc<Registration>> {
         let all = self.registrations.borrow();
-        let next = all.get(all.partition_point(|one| *one.container_id < *id));
-        !id.is_empty() && next.is_some_and(|one| one.container_id.starts_with(id))
+        let next = all.get(all.partition_point(|one| *one.container_id < *id))?;
+        (!id.is_empty() && next.container_id.starts_with(id)).then(|| Arc::clone(next))
     }
 
     /// Whether no local container has `address`, or the one that has it is the `owner` registered in the store.
@@ -177,7 +182,7 @@ mod tests {
                 port: 80,
                 protocol: "tcp".to_owned(),
                 address: Some("10.0.0.2:80".to_owned()),
-                published: None,
+                published: Vec::new(),
             }],
             ..Registration::default()
         })];

@@ -12,7 +12,7 @@ use super::cache::{DOCUMENT_TIMEOUT, SharedServiceCache, is_deletion, split_key}
 use super::instances::{ReachabilityMap, check_reachability};
 use super::journal::Deletion;
 use super::own_state::listing_of;
-use crate::announce::{MAX_REQUEST_TIMEOUT, parse_endpoint_key};
+use crate::announce::{MAX_REQUEST_TIMEOUT, PRIVATE_ATTRIBUTES_DIRECTORY, parse_endpoint_key};
 use crate::error_codes::UNAUTHORIZED;
 use crate::follow::{
     Batch, Feed, FeedRequest, IDLE_CONNECTION_TIMEOUT, Position, RELIST_INTERVAL, index_from_not_found_error,
@@ -34,12 +34,13 @@ const STALE_QUORUM_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Poll interval for this host's routes; limits how late a change in a remote container's reachability is noticed.
 const ROUTE_POLL_INTERVAL: Duration = Duration::from_secs(10);
 
-/// The two store directories that the service cache watches. `_instances` needs its own watch because it is
+/// The store directories that the service cache watches. `_instances` needs its own watch because it is
 /// hidden from listings and watches of its parent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum WatchedDirectory {
     Services,
     Instances,
+    PrivateAttributes,
 }
 
 impl WatchedDirectory {
@@ -47,6 +48,7 @@ impl WatchedDirectory {
         match self {
             Self::Services => services.directory().to_owned(),
             Self::Instances => services.instances_directory(),
+            Self::PrivateAttributes => PRIVATE_ATTRIBUTES_DIRECTORY.to_owned(),
         }
     }
 
@@ -57,6 +59,7 @@ impl WatchedDirectory {
                 services.replace_instances(directory);
                 services.lock_for_update().confirm_absent_documents(index);
             }
+            Self::PrivateAttributes => services.replace_private_attributes(directory),
         }
     }
 
@@ -67,6 +70,7 @@ impl WatchedDirectory {
         match self {
             Self::Services => services.apply_events(&batch.events),
             Self::Instances => services.apply_instance_events(&batch.events),
+            Self::PrivateAttributes => services.apply_private_attribute_events(&batch.events),
         }
         batch.position
     }
@@ -78,9 +82,14 @@ pub async fn sync_service_cache(store: EtcdClient, services: SharedServiceCache)
     let store = store
         .with_limit(MAX_REQUEST_TIMEOUT)
         .keeping_connections_for(IDLE_CONNECTION_TIMEOUT);
+    let private_attributes = async {
+        services.private_attributes_are_needed().await;
+        Box::pin(follow_directory(WatchedDirectory::PrivateAttributes, &store, &services)).await;
+    };
     tokio::join!(
         follow_directory(WatchedDirectory::Services, &store, &services),
         follow_directory(WatchedDirectory::Instances, &store, &services),
+        private_attributes,
         monitor_quorum(&store, &services),
         poll_routes(&services),
         follow_network(&services)

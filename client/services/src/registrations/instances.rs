@@ -45,8 +45,13 @@ pub struct InstanceInfo {
     /// The names under which Consul's lists have the port.
     listing: Listing,
     has_health_check: bool,
-    /// Not for every caller.
+    /// See [`PortDocument::is_preferred`].
+    pub(super) is_preferred: bool,
+    /// Those in its document.
     pub(crate) attributes: BTreeMap<String, String>,
+    /// False for a project's document that an older engine wrote.
+    pub(crate) are_attributes_public: bool,
+    pub(crate) has_private_attributes: bool,
     /// Whether its addresses are on a bridge of this host.
     pub(crate) is_on_this_host: bool,
 }
@@ -98,7 +103,10 @@ impl InstanceInfo {
             key: key.to_owned(),
             listing,
             has_health_check: document.has_health_check,
+            is_preferred: port.is_preferred,
             attributes: attributes.clone(),
+            are_attributes_public: document.attributes_are_public || document.project.is_empty(),
+            has_private_attributes: document.has_private_attributes,
             is_on_this_host: !document.network.is_empty() && document.network == own_network_namespace_id(),
         }
     }
@@ -186,6 +194,8 @@ pub(crate) struct Instances {
     by_name: BTreeMap<String, BTreeMap<String, BTreeMap<String, String>>>,
     /// The keys of the failing instances, by service.
     failing: BTreeMap<String, BTreeMap<String, ()>>,
+    /// Whether any document has announced private attributes.
+    pub(super) has_private_attributes: bool,
 }
 
 /// Parsed service instance metadata, as (service name, store key, instance).
@@ -288,6 +298,7 @@ impl Instances {
             let keys = projects.entry(instance.info.project.clone().unwrap_or_default());
             keys.or_default().insert(key.clone(), service.clone());
         }
+        self.has_private_attributes |= instance.info.has_private_attributes;
         if instance.failure.is_some() {
             self.failing.entry(service.clone()).or_default().insert(key.clone(), ());
         }
@@ -439,6 +450,7 @@ fn parse_instance(key: &str, text: &str) -> Option<Instance> {
         (
             document.settings_of(port.port).map(|own| own.port),
             port.own_name.clone(),
+            port.is_preferred,
         )
     };
     let mut descriptions = BTreeMap::from([(kind_of(first), Arc::clone(&info))]);

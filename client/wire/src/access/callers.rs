@@ -46,8 +46,8 @@ pub trait LocalEngine: Debug + Send + Sync {
     /// Whether the container is in the default network, and not only to serve its published ports.
     fn is_on_default_network(&self, container: &str) -> bool;
 
-    /// The address at which the container reaches `target`, if it does.
-    fn reachable_address(&self, container: &str, target: SocketAddr) -> Option<SocketAddr>;
+    /// The address at which the container reaches `target` with this transport protocol, if it does.
+    fn reachable_address(&self, container: &str, target: SocketAddr, protocol: &str) -> Option<SocketAddr>;
 
     /// Whether the container's project has a service or container of this lowercase name, even a stopped one.
     fn defines(&self, container: &str, name: &str) -> bool;

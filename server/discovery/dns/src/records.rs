@@ -175,15 +175,12 @@ fn visible<'e, 'a>(entries: &'e [Entry<'a>]) -> impl Iterator<Item = (&'a Endpoi
 
 fn build_records(entries: &[Entry<'_>], query: &Query, context: &QueryContext<'_>) -> LookupResult {
     if query.query_type == RecordType::TXT {
-        // Each document has one record, with the settings of the lowest port that the caller reaches.
-        let mut endpoints = Vec::from_iter(visible(entries).map(|(endpoint, _)| endpoint));
-        endpoints.sort_by_key(|endpoint| endpoint.port);
+        // Each document has one record, with the settings of the first port that the caller reaches.
+        let mut ports = Vec::from_iter(entries.iter().filter(|entry| entry.address().is_some()));
+        ports.sort_by_key(|entry| entry.endpoint.rank());
         let mut seen = BTreeSet::new();
-        let instances = endpoints
-            .into_iter()
-            .filter_map(|endpoint| endpoint.instance.as_deref());
-        let instances = instances.filter(|instance| seen.insert(instance.document_key()));
-        return result_from_records(txt::instance_records(query, context.caller, instances));
+        ports.retain(|entry| entry.instance().is_some_and(|one| seen.insert(one.document_key())));
+        return result_from_records(txt::instance_records(query, context.caller, ports.into_iter()));
     }
     let unknown = uncached_hostnames(entries, query, context);
     if !unknown.is_empty() {

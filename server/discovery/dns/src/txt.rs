@@ -1,5 +1,6 @@
 //! TXT records: instance metadata and the staleness of the service cache.
 
+use std::collections::BTreeMap;
 use std::time::UNIX_EPOCH;
 
 use berth_wire::clock;
@@ -8,7 +9,7 @@ use hickory_resolver::proto::rr::rdata::TXT;
 use hickory_resolver::proto::rr::{RData, Record, RecordType};
 
 use super::answer::RECORD_TTL_SECS;
-use berth_services::catalog::Caller;
+use berth_services::catalog::{Caller, Entry};
 use berth_services::registrations::{InstanceInfo, Services};
 
 /// DNS label of the TXT record that reports the service cache's status. It cannot collide with a service,
@@ -29,9 +30,11 @@ const MAX_INSTANCES: usize = 64;
 pub(crate) fn instance_records<'a>(
     query: &Query,
     caller: &Caller<'_>,
-    mut instances: impl Iterator<Item = &'a InstanceInfo>,
+    entries: impl Iterator<Item = &'a Entry<'a>>,
 ) -> Vec<Record> {
-    let record = |instance: &InstanceInfo| txt_record(query, instance_strings(caller, instance));
+    let mut instances = entries.filter_map(|entry| Some((entry, entry.instance()?)));
+    let record =
+        |(entry, instance): (&Entry<'_>, _)| txt_record(query, instance_strings(instance, &entry.attributes(caller)));
     let mut records: Vec<Record> = instances.by_ref().take(MAX_INSTANCES).map(record).collect();
     if let more @ 1.. = instances.count() {
         records.push(txt_record(query, vec![format!("more={more}")]));
@@ -40,14 +43,10 @@ pub(crate) fn instance_records<'a>(
 }
 
 /// The `NAME=VALUE` strings of an instance's record, within the limits on their length and number.
-fn instance_strings(caller: &Caller<'_>, instance: &InstanceInfo) -> Vec<String> {
+fn instance_strings(instance: &InstanceInfo, attributes: &BTreeMap<String, String>) -> Vec<String> {
     let identity = [("name", &instance.container), ("id", &instance.id)];
     let tags = instance.tags.iter().map(|tag| ("tag", tag));
-    let attributes = caller
-        .attributes(instance)
-        .into_iter()
-        .flatten()
-        .chain(&instance.details.meta);
+    let attributes = attributes.iter().chain(&instance.details.meta);
     let attributes = attributes.map(|(name, value)| (name.as_str(), value));
     let pairs = identity.into_iter().chain(tags).chain(attributes);
     let texts: Vec<String> = pairs.map(|(name, value)| format!("{name}={value}")).collect();

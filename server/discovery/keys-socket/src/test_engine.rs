@@ -42,7 +42,7 @@ impl LocalEngine for TestEngine {
         self.is_on_default_network.load(Ordering::Relaxed)
     }
 
-    fn reachable_address(&self, container: &str, target: SocketAddr) -> Option<SocketAddr> {
+    fn reachable_address(&self, container: &str, target: SocketAddr, _: &str) -> Option<SocketAddr> {
         (self.is_on_default_network(container) || target.port().is_multiple_of(2)).then_some(target)
     }
 

@@ -138,7 +138,7 @@ fn build_registration(id: &str, flags: &ServiceFlags, address: &ServiceAddress) 
             port: address.port,
             protocol: address.protocol.clone(),
             address: address.host.as_ref().map(|host| format!("{host}:{}", address.port)),
-            published: None,
+            published: Vec::new(),
         }],
         ..Registration::default()
     }

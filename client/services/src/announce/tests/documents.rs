@@ -62,7 +62,7 @@ fn bridge_addresses_are_flagged() {
     let mut web = test_container("web", "10.0.0.2");
     let found = instance_document_for(&web, Some("192.0.2.1"));
     assert_eq!((found.network.as_str(), found.ports[0].bridge), ("a:1", true));
-    web.endpoints[0].published = Some("0.0.0.0:8000".to_owned());
+    web.endpoints[0].published = vec![([0, 0, 0, 0], 8000).into()];
     let found = instance_document_for(&web, Some("192.0.2.1"));
     assert_eq!(found.ports[0].address, "192.0.2.1:8000");
     assert_eq!((found.network.as_str(), found.ports[0].bridge), ("a:1", false));

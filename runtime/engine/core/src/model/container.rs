@@ -5,7 +5,7 @@ mod discovery;
 mod memory_kills;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::path::Path;
 use std::time::Duration;
 
@@ -289,16 +289,8 @@ pub struct PortMapping {
 }
 
 impl PortMapping {
-    /// Each container port in the range, with its host address.
-    pub(crate) fn port_pairs(&self) -> impl Iterator<Item = (u16, SocketAddr)> {
-        (0..=self.more).map(move |offset| {
-            let host_address = SocketAddr::new(self.host_ip, self.host_port.saturating_add(offset));
-            (self.container_port.saturating_add(offset), host_address)
-        })
-    }
-
     /// The mapping of a single port, if it is in this range.
-    fn for_port(&self, port: u16, protocol: &str) -> Option<Self> {
+    pub(crate) fn for_port(&self, port: u16, protocol: &str) -> Option<Self> {
         let offset = port.checked_sub(self.container_port)?;
         (offset <= self.more && self.protocol == protocol).then(|| Self {
             container_port: port,

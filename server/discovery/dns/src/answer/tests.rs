@@ -33,7 +33,7 @@ impl LocalEngine for Engine {
         container.starts_with("default")
     }
 
-    fn reachable_address(&self, container: &str, target: SocketAddr) -> Option<SocketAddr> {
+    fn reachable_address(&self, container: &str, target: SocketAddr, _: &str) -> Option<SocketAddr> {
         self.0(container, target)
     }
 

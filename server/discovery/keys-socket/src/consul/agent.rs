@@ -1,11 +1,12 @@
 //! The routes below `agent/`. They cover only the calling container.
 
+use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
 use berth_services::announce::{
-    InstanceDocument, STATE_HEALTHY, STATE_IGNORED, engine_registers, hostname, own_documents,
+    InstanceDocument, PrivateAttributes, STATE_HEALTHY, STATE_IGNORED, engine_registers, hostname, own_documents,
 };
 use berth_services::registrations::{InstanceInfo, Services, is_service_name};
 use berth_wire::registration::details::{CheckState, CheckStatus, Details, NODE_MAINTENANCE_ID, maintenance_reason};
@@ -38,16 +39,17 @@ fn documents(own: Option<&Registration>) -> Vec<InstanceDocument> {
 
 /// The container's entries in Consul's lists, with its own address. A task's short name comes before the long one.
 fn entries(caller: &Caller) -> Vec<(InstanceInfo, BTreeMap<String, String>, SocketAddr)> {
-    let mut documents = documents(current_registration(caller).as_deref());
+    let own = current_registration(caller);
+    let private = own.as_deref().map(PrivateAttributes::of).unwrap_or_default();
+    let mut documents = documents(own.as_deref());
     documents.sort_by_key(|document| document.name.starts_with(&format!("{}.", document.service)));
     let mut ports = BTreeSet::new();
     let entries = documents.into_iter().filter_map(|document| {
         let port = document.main_port()?;
         let address: SocketAddr = port.address.parse().ok()?;
         let settings = document.settings_of(port.port);
-        let attributes = settings
-            .map_or(&document.attributes, |settings| &settings.attributes)
-            .clone();
+        let public = settings.map_or(&document.attributes, |settings| &settings.attributes);
+        let attributes = private.merge(port.port, public);
         ports
             .insert(address.port())
             .then(|| (InstanceInfo::new(document), attributes, address))
@@ -77,7 +79,7 @@ pub(super) fn services(caller: Option<&Caller>, is_pretty: bool) -> Bytes {
     let items = entries.iter().map(|(instance, attributes, address)| Item {
         service: &instance.service,
         instance: Some(instance),
-        attributes: Some(attributes),
+        attributes: Cow::Borrowed(attributes),
         container_port: address.port(),
         host: address.ip().to_string(),
         port: address.port(),

@@ -156,7 +156,11 @@ impl Answers {
             }
 
             let (list, selection) = key;
-            let who = container.as_deref().map_or(Who::Host, Who::Container);
+            let who = match container.as_deref() {
+                Some(container) => Who::Container(container),
+                None if selection.is_local_user => Who::Host,
+                None => Who::Root,
+            };
             let rendered = render(services, &cache.caller(who, Reader::Consul), list, selection);
             // A body that still lacks an instance is not kept.
             let is_complete = rendered.deadline.is_none();

@@ -17,7 +17,7 @@ pub(super) struct Item<'a> {
     pub(super) service: &'a str,
     /// `None` for a key without a document.
     pub(super) instance: Option<&'a InstanceInfo>,
-    pub(super) attributes: Option<&'a BTreeMap<String, String>>,
+    pub(super) attributes: Cow<'a, BTreeMap<String, String>>,
     pub(super) container_port: u16,
     pub(super) host: String,
     pub(super) port: u16,
@@ -219,12 +219,7 @@ impl Item<'_> {
     pub(super) fn service(&self) -> Service<'_> {
         let details = self.instance.map(|instance| &instance.details);
         let (mut meta, mut tagged_addresses) = (BTreeMap::new(), BTreeMap::new());
-        for (name, value) in self
-            .attributes
-            .into_iter()
-            .chain(details.map(|all| &all.meta))
-            .flatten()
-        {
+        for (name, value) in self.attributes.iter().chain(details.iter().flat_map(|all| &all.meta)) {
             meta.insert(&**name, &**value);
         }
         for (name, address) in details.iter().flat_map(|details| &details.tagged) {

@@ -127,7 +127,7 @@ impl<'a> Renderer<'a> {
         Some(Item {
             service,
             instance: entry.instance(),
-            attributes: entry.instance().and_then(|instance| self.caller.attributes(instance)),
+            attributes: entry.attributes(self.caller),
             container_port: entry.endpoint.port,
             host: address.host.to_string(),
             port: address.port,

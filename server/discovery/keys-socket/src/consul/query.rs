@@ -11,7 +11,7 @@ const DEFAULT_WAIT: Duration = Duration::from_secs(300);
 const MAX_WAIT: Duration = Duration::from_secs(600);
 const MAX_TAGS: usize = 64;
 
-/// The parameters that change a list's body.
+/// What changes a list's body: parameters, and who asks at the host's port.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
 pub(super) struct Selection {
     /// An instance needs all of them.
@@ -20,6 +20,8 @@ pub(super) struct Selection {
     /// This host's instances come first.
     pub(super) prefers_near: bool,
     pub(super) is_pretty: bool,
+    /// The client is an ordinary user of the host, who shares its kept answers with root.
+    pub(super) is_local_user: bool,
 }
 
 #[derive(Debug, Default, PartialEq, Eq)]

@@ -33,8 +33,8 @@ impl LocalEngine for ContainerAddresses {
         self.0.borrow().is_member(container, BRIDGE_NETWORK_ID)
     }
 
-    fn reachable_address(&self, container: &str, target: SocketAddr) -> Option<SocketAddr> {
-        self.0.borrow().reachable_address(container, target)
+    fn reachable_address(&self, container: &str, target: SocketAddr, protocol: &str) -> Option<SocketAddr> {
+        self.0.borrow().reachable_address(container, target, protocol)
     }
 
     fn defines(&self, container: &str, name: &str) -> bool {

@@ -11,6 +11,7 @@ use berth_plan::ipam::overlap;
 use berth_wire::network::HostNetwork;
 
 use crate::model::attachments::BRIDGE_NETWORK_ID;
+use crate::model::container::PortMapping;
 use crate::model::networks::ipv6_network_address;
 
 /// DNS names of all networks, and their visibility to each container.
@@ -43,8 +44,8 @@ pub(crate) struct ContainerEndpoints {
     pub(crate) container: String,
     /// Pairs of network ID and the container's address on it.
     pub(crate) addresses: Vec<(String, IpAddr)>,
-    /// Container ports and the host addresses they are published on.
-    pub(crate) published: Vec<(u16, SocketAddr)>,
+    /// Its published ports.
+    pub(crate) published: Vec<PortMapping>,
 }
 
 /// The DNS names and servers visible to one container.
@@ -291,7 +292,7 @@ impl NameTable {
     /// Translates `target` to an address that the container can reach. Another container is reached on a
     /// shared network or through a published port. External addresses are unchanged, but unreachable from an
     /// internal network.
-    pub(crate) fn reachable_address(&self, container: &str, target: SocketAddr) -> Option<SocketAddr> {
+    pub(crate) fn reachable_address(&self, container: &str, target: SocketAddr, protocol: &str) -> Option<SocketAddr> {
         let has_egress = self.servers(container).is_some();
         let is_member = |network: &str| self.is_member(container, network);
         let on_host = |port| Some(SocketAddr::new(self.host.filter(|_| has_egress)?, port));
@@ -317,13 +318,18 @@ impl NameTable {
             return Some(SocketAddr::new(*address, target.port()));
         }
 
-        let published = peer.published.iter().find(|(port, _)| *port == target.port());
-        let (_, published) = published.filter(|_| has_egress)?;
-        if published.ip().is_unspecified() {
-            on_host(published.port())
-        } else {
-            Some(*published)
-        }
+        let mappings = peer.published.iter().filter(|_| has_egress);
+        let mappings = mappings.filter_map(|mapping| mapping.for_port(target.port(), protocol));
+        let addresses = mappings.filter_map(|PortMapping { host_ip, host_port, .. }| {
+            if host_ip == Ipv4Addr::UNSPECIFIED {
+                return on_host(host_port);
+            }
+            // Containers know their host only by an IPv4 address, and have a loopback interface of their own.
+            let is_usable = !host_ip.is_unspecified() && !host_ip.is_loopback();
+            is_usable.then(|| SocketAddr::new(host_ip, host_port))
+        });
+        // Not every container has IPv6.
+        addresses.min_by_key(SocketAddr::is_ipv6)
     }
 
     /// Adds a name of a container in a network.
@@ -368,8 +374,13 @@ mod tests {
             [Some("db.red".to_owned()), None]
         );
         assert_eq!(clients.map(|client| table.is_in_overlay(client)), [true, false]);
-        let reach =
-            |address| clients.map(|client| table.reachable_address(client, SocketAddr::new(address, 80)).is_some());
+        let reach = |address| {
+            clients.map(|client| {
+                table
+                    .reachable_address(client, SocketAddr::new(address, 80), "tcp")
+                    .is_some()
+            })
+        };
         assert_eq!(reach(remote), [true, false]);
         assert_eq!(reach(IpAddr::from([10, 56, 8, 2])), [false, true]);
     }
@@ -381,10 +392,25 @@ mod tests {
             host: Some(address(1)),
             ..NameTable::default()
         };
+        let mapping = |(protocol, host_ip, host_port): (&str, &str, u16)| PortMapping {
+            container_port: 81,
+            protocol: protocol.to_owned(),
+            host_ip: host_ip.parse().expect("an address"),
+            host_port,
+            more: 0,
+        };
+        // Only the last one serves a TCP client with IPv4.
+        let bindings = [
+            ("udp", "0.0.0.0", 7000),
+            ("tcp", "127.0.0.1", 7001),
+            ("tcp", "::", 7002),
+            ("tcp", "fd00::1", 7003),
+            ("tcp", "0.0.0.0", 8000),
+        ];
         let target = ContainerEndpoints {
             container: "web".to_owned(),
             addresses: vec![("n1".to_owned(), address(2)), ("n2".to_owned(), address(3))],
-            published: vec![(81, SocketAddr::new(IpAddr::from([0, 0, 0, 0]), 8000))],
+            published: bindings.map(mapping).into(),
         };
         for (_, own) in &target.addresses {
             table.by_address.insert(*own, Arc::new(target.clone()));
@@ -405,7 +431,7 @@ mod tests {
         let check = |target: &str| {
             let target: SocketAddr = target.parse().expect("an address");
             ["one", "two", "three", "closed"].map(|container| {
-                let found = table.reachable_address(container, target);
+                let found = table.reachable_address(container, target, "tcp");
                 found.map_or("-".to_owned(), |found| found.to_string())
             })
         };

@@ -78,10 +78,9 @@ impl Container {
         let address = endpoint.map(|endpoint| endpoint.address);
         let endpoints = ports.into_iter().take(MAX_REGISTERED_PORTS).map(|(port, protocol)| {
             let mappings = owner.map(|owner| owner.port_mappings(port, &protocol));
-            let published = mappings
-                .unwrap_or_default()
-                .first()
-                .map(|mapping| SocketAddr::new(mapping.host_ip, mapping.host_port).to_string());
+            let published = mappings.into_iter().flatten();
+            let published =
+                Vec::from_iter(published.map(|mapping| SocketAddr::new(mapping.host_ip, mapping.host_port)));
             RegisteredPort {
                 port,
                 protocol,

@@ -11,7 +11,7 @@ use berth_wire::network::owner::{NameOwner, ambiguity_warning, project_of};
 use super::{ContainerEntry, ContainerTable, EventLoop};
 use crate::host::dns::{ContainerDnsEntry, ContainerEndpoints, DnsView, NameTable};
 use crate::host::keys_sockets::{KeysSockets, describe};
-use crate::model::container::{Address, Container, NetworkState, PortMapping, Status};
+use crate::model::container::{Address, Container, NetworkState, Status};
 use crate::model::lifecycle::Phase;
 use crate::model::names::Names;
 use crate::model::networks::{Network, Networks};
@@ -366,10 +366,9 @@ fn container_endpoints(container: &Container, state: &NetworkState) -> Container
         let network = &address.network;
         address.ip_addresses().map(move |ip| (network.clone(), ip))
     });
-    let published = state.ports.iter().filter(|port| !port.host_ip.is_loopback());
     ContainerEndpoints {
         container: container.id.clone(),
         addresses: addresses.collect(),
-        published: published.flat_map(PortMapping::port_pairs).collect(),
+        published: state.ports.clone(),
     }
 }

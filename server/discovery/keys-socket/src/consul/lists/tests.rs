@@ -20,7 +20,7 @@ fn container(number: u8, check: Option<CheckStatus>) -> Registration {
             port: 80,
             protocol: "tcp".to_owned(),
             address: Some(address.clone()),
-            published: None,
+            published: Vec::new(),
         }],
         ..Registration::default()
     };

@@ -80,7 +80,7 @@ impl Scene {
     }
 
     fn load(&self, cache: &SharedServiceCache) {
-        let (mut keys, mut documents) = (Vec::new(), Vec::new());
+        let (mut keys, mut documents, mut private) = (Vec::new(), Vec::new(), Vec::new());
         for Instance {
             project,
             state,
@@ -98,12 +98,17 @@ impl Scene {
             // Each claims to be of `shop` by a tag.
             let document = json!({"service": "db", "name": format!("c{port}"), "id": id, "project": project, "state": state,
                 "tags": Vec::from_iter(self.has("shop").then_some("shop")), "checks": checks,
-                "attributes": {"secret": port.to_string()}, "ports": [{"port": 80, "protocol": "tcp", "address": address}]});
+                "attributes": {"label": "public"}, "attributes_are_public": true, "has_private_attributes": true,
+                "ports": [{"port": 80, "protocol": "tcp", "address": address}]});
             documents.push(node(format!("/services/_instances/db/{id}"), document.to_string()));
+            let owner = Some(project).filter(|project| !project.is_empty());
+            let variables = json!({"project": owner, "attributes": {"secret": port.to_string()}});
+            private.push(node(format!("/containers/_attributes/{id}"), variables.to_string()));
             keys.extend((state == "healthy").then(|| node(format!("/services/db/80-tcp.{id}"), address)));
         }
         cache.replace_from_listing(Some(&listing_of(keys)));
         cache.replace_instances(Some(&listing_of(documents)));
+        cache.replace_private_attributes(Some(&listing_of(private)));
         set_reach(Some(Arc::new(Reach {
             number: 1,
             reachable: [1, 2, 3].into(),
@@ -128,7 +133,8 @@ impl Scene {
             "all" => true,
             "P's" | "shop's" => project == "shop",
             "without a project" => project.is_empty(),
-            "P's and without a project" => project != "blog",
+            // No caller is an instance, and the one that stands for the host here is not root.
+            "its own" | "none" | "none, but all for root by Consul's API" => false,
             "without a project, or else all" => project.is_empty() || !reaches_one_without_project,
             other => panic!("the table says {other:?}"),
         }
@@ -253,7 +259,11 @@ impl Readers {
     }
 
     fn consul(&self, container: usize, list: List) -> Value {
-        self.consul_with(container, list, Selection::default())
+        let selection = Selection {
+            is_local_user: container == HOST,
+            ..Selection::default()
+        };
+        self.consul_with(container, list, selection)
     }
 
     fn consul_with(&self, container: usize, list: List, selection: Selection) -> Value {
@@ -310,6 +320,7 @@ fn check_dns(readers: &Readers, scene: &Scene, (column, container): (usize, usiz
             .iter()
             .map(ToString::to_string),
     );
+    assert!(texts.iter().all(|text| text.contains("label=public")), "{texts:?}");
     let secrets = texts
         .iter()
         .filter_map(|text| text.split_once("secret=")?.1.parse().ok());
@@ -340,6 +351,16 @@ fn check_consul(readers: &Readers, scene: &Scene, (column, container): (usize, u
             expected,
             "Consul's {name} for {column}: {scene:#?}"
         );
+        assert!(
+            entries
+                .iter()
+                .all(|entry| entry["Service"]["Meta"]["label"] == "public")
+        );
+        if column == HOST {
+            let for_root = readers.consul_with(container, List::Health(name.to_owned()), Selection::default());
+            assert_eq!(for_root.to_string().matches("\"secret\"").count(), entries.len());
+        }
+
         let secrets = entries
             .iter()
             .filter(|entry| entry["Service"]["Meta"]["secret"].is_string());
@@ -373,15 +394,13 @@ fn check_other_machine(cache: &SharedServiceCache, scene: &Scene, name: &str) {
     );
     cache.with_cached_services(|services| {
         let entries = services.unwrap().catalog(&caller, name, &|_| true);
-        let visible = entries
-            .iter()
-            .filter_map(|entry| Some((entry.address()?.port, entry.instance()?)));
+        let visible = entries.iter().filter_map(|entry| Some((entry.address()?.port, entry)));
         assert_eq!(
             BTreeMap::from_iter(visible.clone().map(|(port, _)| (port, false))),
             expected,
             "{scene:#?}"
         );
-        let secrets = visible.filter(|(_, instance)| caller.attributes(instance).is_some());
+        let secrets = visible.filter(|(_, entry)| entry.attributes(&caller).contains_key("secret"));
         assert_eq!(
             BTreeSet::from_iter(secrets.map(|(port, _)| port)),
             scene.readable(OTHER_MACHINE, &expected)

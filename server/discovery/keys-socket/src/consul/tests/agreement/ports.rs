@@ -29,6 +29,8 @@ enum Setting {
     Ignored,
     /// `SERVICE_<port>_NAME=admin`.
     Named,
+    /// `SERVICE_<port>_NAME=web`.
+    Preferred,
     /// The app has registered it as `web`, with a check.
     Registered(CheckStatus),
 }
@@ -58,6 +60,8 @@ impl Port {
     fn generate(random: &mut fastrand::Rng, number: u16, even: u16) -> Self {
         let settings = [
             Setting::Ignored,
+            Setting::Preferred,
+            Setting::Preferred,
             Setting::Named,
             Setting::Named,
             Setting::Registered(CheckStatus::Passing),
@@ -98,7 +102,7 @@ impl Port {
             port: number,
             protocol: "tcp".to_owned(),
             address: Some(format!("172.16.0.2:{number}")),
-            published: Some(format!("0.0.0.0:{published}")),
+            published: vec![([0, 0, 0, 0], published).into()],
         });
 
         let mut set = |name: &str, value: String| {
@@ -112,6 +116,7 @@ impl Port {
             Setting::None => {}
             Setting::Ignored => set("IGNORE", "1".to_owned()),
             Setting::Named => set("NAME", "admin".to_owned()),
+            Setting::Preferred => set("NAME", "web".to_owned()),
             Setting::Registered(status) => register(registration, number, status),
         }
     }
@@ -194,7 +199,7 @@ impl Container {
     /// The ports of the main name, in any state.
     fn ports_of(&self, has_named_ports: bool) -> Vec<&Port> {
         self.with(|port| match port.setting {
-            Setting::None | Setting::Registered(_) => true,
+            Setting::None | Setting::Preferred | Setting::Registered(_) => true,
             Setting::Named => has_named_ports,
             Setting::Ignored => false,
         })
@@ -208,8 +213,9 @@ impl Container {
             return registered;
         }
 
-        let unnamed = self.with(|port| port.setting == Setting::None);
-        lowest_in_reach(if unnamed.is_empty() {
+        let mut unnamed = self.with(|port| port.setting == Setting::Preferred);
+        unnamed.extend(self.with(|port| port.setting == Setting::None));
+        first_in_reach(if unnamed.is_empty() {
             self.ports_of(has_named_ports)
         } else {
             unnamed
@@ -217,7 +223,7 @@ impl Container {
     }
 
     fn listed_as_admin(&self) -> Vec<&Port> {
-        lowest_in_reach(self.with(|port| port.setting == Setting::Named))
+        first_in_reach(self.with(|port| port.setting == Setting::Named))
     }
 
     fn is_failing(&self) -> bool {
@@ -226,7 +232,7 @@ impl Container {
     }
 }
 
-fn lowest_in_reach(ports: Vec<&Port>) -> Vec<&Port> {
+fn first_in_reach(ports: Vec<&Port>) -> Vec<&Port> {
     Vec::from_iter(ports.into_iter().find(|port| port.is_in_reach()))
 }
 
