@@ -6,11 +6,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use berth_wire::maps::CollectMap as _;
+use berth_wire::message::printable;
 use gotmpl::{MissingKey, Template, Value};
 use serde::Serialize;
 
 use crate::exit::Failure;
-use crate::terminal::print;
+use crate::terminal::{print, print_raw};
 
 /// Spaces between columns.
 const COLUMN_GAP: usize = 3;
@@ -25,6 +26,8 @@ pub(crate) struct OutputTemplate {
     template: Template,
     /// Whether to print aligned columns with headers.
     table: bool,
+    /// Whether it calls `json`, which needs the values as they are.
+    writes_json: bool,
 }
 
 impl OutputTemplate {
@@ -60,7 +63,13 @@ impl OutputTemplate {
             .func("truncate", |values| Ok(truncate(values)))
             .parse(&text)
             .map_err(|error| Failure::usage(format!("--format: {error}")))?;
-        Ok(OutputTemplate { template, table })
+        let mut actions = text.split("{{").skip(1).filter_map(|rest| rest.split("}}").next());
+        let writes_json = actions.any(|action| action.split([' ', '(', '|']).any(|word| word == "json"));
+        Ok(OutputTemplate {
+            template,
+            table,
+            writes_json,
+        })
     }
 
     fn render_value(&self, value: &Value) -> Result<String, Failure> {
@@ -74,6 +83,18 @@ impl OutputTemplate {
         Ok(self.render_value(&value)? + "\n")
     }
 
+    /// Prints one entry of a stream, with its texts escaped as in a list.
+    pub(crate) fn print_entry(&self, document: &impl Serialize) -> Result<(), Failure> {
+        let value = gotmpl::to_value(document).map_err(|error| Failure::usage(error.to_string()))?;
+        let value = if self.writes_json { value } else { escape_texts(&value) };
+        self.print_listing(&(self.render_value(&value)? + "\n"))
+    }
+
+    /// The template's own control characters, such as colours, are kept if the values have been escaped.
+    fn print_listing(&self, text: &str) -> Result<(), Failure> {
+        Ok(if self.writes_json { print(text) } else { print_raw(text) }?)
+    }
+
     /// Prints a list. `titles` maps template field names to column headers.
     pub(crate) fn print(&self, titles: &[(&'static str, &'static str)], rows: Vec<Row>) -> Result<(), Failure> {
         let mut lines = Vec::new();
@@ -81,20 +102,39 @@ impl OutputTemplate {
             let titles = titles.iter().map(|(field, title)| (*field, (*title).to_owned()));
             lines.push(self.render_value(&row_to_value(titles.collect()))?);
         }
-        for row in rows {
+        for mut row in rows {
+            if !self.writes_json {
+                row.iter_mut().for_each(|(_, text)| *text = printable(text));
+            }
             lines.push(self.render_value(&row_to_value(row))?);
         }
-        print(&if self.table {
+        self.print_listing(&if self.table {
             align_columns(&lines)
         } else {
             lines.iter().map(|line| format!("{line}\n")).collect()
-        })?;
-        Ok(())
+        })
     }
 }
 
 fn text_value(text: String) -> Value {
     Value::String(text.into())
+}
+
+/// The same value with all its texts made [`printable`].
+fn escape_texts(value: &Value) -> Value {
+    match value {
+        Value::String(text) => text_value(printable(text)),
+        Value::List(list) => Value::List(list.iter().map(escape_texts).collect()),
+        Value::Map(map) => {
+            let fields = map
+                .iter()
+                .map(|(name, value)| (printable(name).into(), escape_texts(value)));
+            Value::Map(Arc::new(fields.collect_map()))
+        }
+        Value::Nil | Value::Bool(_) | Value::Int(_) | Value::Uint(_) | Value::Float(_) | Value::Function(_) => {
+            value.clone()
+        }
+    }
 }
 
 fn row_to_value(row: Row) -> Value {

@@ -12,7 +12,7 @@ use clap::error::{ContextKind, ErrorKind};
 use clap::{Arg, ArgAction, Command, CommandFactory as _, Error};
 
 use crate::args::Cli;
-use crate::terminal::{print, write_stderr};
+use crate::terminal::{print_raw, write_stderr_raw};
 
 /// The top-level usage line.
 const USAGE: &str = "berth [OPTIONS] <COMMAND>";
@@ -129,9 +129,9 @@ pub(crate) fn print_top_level_help(error: &Error, argv: &[OsString]) -> Option<b
     let help = if is_full { full_help() } else { daily_help() };
     // A reader such as `head` may close the pipe early.
     drop(if is_requested {
-        print(&styled_to_string(&help, io::stdout().is_terminal()))
+        print_raw(&styled_to_string(&help, io::stdout().is_terminal()))
     } else {
-        write_stderr(&styled_to_string(&help, io::stderr().is_terminal()))
+        write_stderr_raw(&styled_to_string(&help, io::stderr().is_terminal()))
     });
     Some(is_requested)
 }

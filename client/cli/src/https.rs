@@ -5,7 +5,7 @@ mod reasons;
 use berth_sdk::EngineClient;
 use berth_wire::https::{HttpsReport, HttpsSettingRequest, RouteReport};
 use berth_wire::message;
-use berth_wire::message::{Advised, Message, Remedy, printable};
+use berth_wire::message::{Advised, Message, Remedy};
 
 use crate::args::{GlobalFlags, HttpsAction, Output};
 use crate::docker::containers::engine_client;
@@ -113,11 +113,11 @@ fn route_row(route: &RouteReport) -> Vec<String> {
         ),
     };
     vec![
-        printable(&name),
-        printable(&route.service),
+        name,
+        route.service.clone(),
         tasks,
         format!("{}/{}", route.serving_hosts, route.hosts),
-        printable(&route.certificate),
+        route.certificate.clone(),
     ]
 }
 

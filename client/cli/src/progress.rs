@@ -6,6 +6,7 @@ use std::sync::OnceLock;
 
 use berth_sdk::LineStream;
 use berth_wire::docker::ProgressMessage;
+use berth_wire::message::printable;
 use indicatif::{MultiProgress, ProgressBar, ProgressStyle};
 
 use crate::exit::Failure;
@@ -140,15 +141,15 @@ impl Progress {
         if let Ok(style) = ProgressStyle::with_template(template) {
             bar.set_style(style);
         }
-        bar.set_prefix(id.clone());
-        bar.set_message(status.to_owned());
+        bar.set_prefix(printable(id));
+        bar.set_message(printable(status));
         bar.tick();
     }
 
     fn print_message(&self, text: &str) {
         match &self.multi_progress {
             // Print above the progress bars.
-            Some(multi_progress) => drop(multi_progress.println(text)),
+            Some(multi_progress) => drop(multi_progress.println(printable(text))),
             None => eprint_line(text),
         }
     }

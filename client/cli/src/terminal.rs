@@ -1,4 +1,7 @@
 //! Standard output, standard error and signals of this process.
+//!
+//! Users' text must not control the reader's terminal, so only the `raw` functions and [`write_frame`] pass on an
+//! escape sequence. A listing also escapes each of its values, so that none can begin a line or column.
 
 use std::io::{self, BufRead as _, IsTerminal as _, Read as _, Write};
 
@@ -12,14 +15,39 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 /// Maximum bytes read at a confirmation prompt. Longer input counts as no.
 const MAX_REPLY_BYTES: u64 = 1 << 10;
 
-/// Writes text to stdout and flushes.
+/// Writes text to stdout and flushes. Escapes the controls below the space, apart from newlines and tabs. JSON has
+/// none of them, and so stays as it is.
 pub fn print(text: &str) -> io::Result<()> {
+    print_raw(&escape_where(text, |character| character < ' '))
+}
+
+/// Writes data to stdout as it is, such as a log or a key's value.
+pub(crate) fn print_raw(text: &str) -> io::Result<()> {
     write_all(&mut io::stdout().lock(), text.as_bytes())
 }
 
 /// Writes a line to stdout and flushes.
 pub fn print_line(text: &str) -> io::Result<()> {
     print(&format!("{text}\n"))
+}
+
+/// Writes one value of a listing to stdout, as exactly one line.
+pub(crate) fn print_entry(text: &str) -> io::Result<()> {
+    print_raw(&escape_as_single_line(text))
+}
+
+/// Makes the selected characters [`printable`], but keeps the text's lines and columns.
+fn escape_where(text: &str, is_selected: fn(char) -> bool) -> String {
+    let is_escaped = |character: char| is_selected(character) && !matches!(character, '\n' | '\t');
+    let mut shown = String::with_capacity(text.len());
+    for character in text.chars() {
+        if is_escaped(character) {
+            shown.push_str(&printable(character.encode_utf8(&mut [0; 4])));
+        } else {
+            shown.push(character);
+        }
+    }
+    shown
 }
 
 /// Prints a message to stderr with the `berth:` prefix. Write errors are ignored.
@@ -72,11 +100,16 @@ pub fn laid_out(message: impl Into<Message>) -> String {
 
 /// Prints a line to stderr without a prefix. Write errors are ignored.
 pub fn eprint_line(text: &str) {
-    drop(writeln!(io::stderr().lock(), "{text}"));
+    drop(write_stderr(&format!("{text}\n")));
 }
 
-/// Writes text to stderr and flushes.
+/// Writes text to stderr and flushes. Escapes all control characters apart from newlines and tabs.
 pub(crate) fn write_stderr(text: &str) -> io::Result<()> {
+    write_stderr_raw(&escape_where(text, |character| !matches!(character, ' '..='~')))
+}
+
+/// Writes to stderr as it is, such as a build's output.
+pub(crate) fn write_stderr_raw(text: &str) -> io::Result<()> {
     write_all(&mut io::stderr().lock(), text.as_bytes())
 }
 

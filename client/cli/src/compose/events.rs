@@ -8,7 +8,7 @@ use super::ProjectContext;
 use crate::args::{ComposeEventsArgs, GlobalFlags, Output};
 use crate::docker::containers::operations::{format_event, parse_time_flag};
 use crate::exit::Outcome;
-use crate::terminal::print_line;
+use crate::terminal::{print_entry, print_line};
 
 pub(super) async fn events(global: &GlobalFlags, context: &ProjectContext, args: &ComposeEventsArgs) -> Outcome {
     let filters = [
@@ -34,7 +34,7 @@ pub(super) async fn events(global: &GlobalFlags, context: &ProjectContext, args:
             if let Some(alias) = attributes.get(names::ALIAS_LABEL).cloned() {
                 attributes.insert("name".to_owned(), alias);
             }
-            print_line(&format_event(&message))?;
+            print_entry(&format_event(&message))?;
         }
     }
     Ok(0)

@@ -23,7 +23,7 @@ use crate::docker::containers::{column_width_mode, now_unix_seconds};
 use crate::docker::output::{self, ColumnWidth};
 use crate::exit::{Failure, Outcome};
 use crate::format::{OutputTemplate, Row};
-use crate::terminal::{print, print_diagnostic, print_line};
+use crate::terminal::{escape_as_single_line, print, print_diagnostic, print_line, print_raw};
 
 /// Columns of `ps`: template field name and header.
 const PS_COLUMNS: [(&str, &str); 7] = [
@@ -84,7 +84,7 @@ pub(super) fn config(global: &GlobalFlags, mut project: Project, args: &ConfigAr
             let failed = |error| Failure::usage(format!("cannot write {}: {error}", file.display()));
             std::fs::write(file, text).map_err(failed)?;
         }
-        None => print(&text)?,
+        None => print_raw(&text)?,
     }
     Ok(0)
 }
@@ -162,7 +162,7 @@ pub(super) async fn ps(global: &GlobalFlags, context: &ProjectContext, args: &Co
     }
     if args.names {
         let services: BTreeSet<&str> = rows.iter().map(|row| service_name_of(row)).collect();
-        let lines: String = services.into_iter().map(|name| format!("{name}\n")).collect();
+        let lines: String = services.into_iter().map(escape_as_single_line).collect();
         print(&lines)?;
         return Ok(0);
     }
@@ -490,7 +490,7 @@ fn matches_name_filter(name: &str, pattern: &str) -> bool {
 
 fn print_projects(global: &GlobalFlags, args: &ProjectsArgs, projects: &Projects) -> Outcome {
     if args.quiet {
-        let names: String = projects.keys().map(|name| format!("{name}\n")).collect();
+        let names: String = projects.keys().map(|name| escape_as_single_line(name)).collect();
         print(&names)?;
     } else if wants_json(args.shape.as_deref(), global.output) {
         let rows = projects.iter().map(|(name, listed)| {

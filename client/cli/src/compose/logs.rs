@@ -16,6 +16,7 @@ use berth_sdk::{EngineClient, LogsOptions, SdkError};
 use berth_wire::clock;
 use berth_wire::docker::ContainerSummary;
 use berth_wire::logs::rotation_notice;
+use berth_wire::message::printable;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
@@ -26,7 +27,7 @@ use crate::docker::containers::now_unix_nanos;
 use crate::docker::containers::operations::{parse_tail, parse_time_flag};
 use crate::exit::{FAILED, Failure, Outcome};
 use crate::progress::ProgressMode;
-use crate::terminal::{eprint_line, print};
+use crate::terminal::{eprint_line, print_raw, write_stderr_raw};
 use kept::KeptLogs;
 use lines::{Line, LineSplitter};
 
@@ -247,7 +248,7 @@ impl Prefixes {
 
     /// `number` chooses the colour.
     fn of(self, name: &str, number: usize) -> String {
-        let name = format!("{name:width$}  | ", width = self.width);
+        let name = format!("{:width$}  | ", printable(name), width = self.width);
         match (self.is_on, self.is_coloured) {
             (false, _) => String::new(),
             (true, false) => name,
@@ -294,7 +295,7 @@ fn format_line(prefix: &str, time: Option<i64>, text: &str) -> LogEvent {
 
 fn print_event(event: LogEvent) -> std::io::Result<Option<ServiceExit>> {
     match event {
-        LogEvent::Line(line) => print(&line).map(|()| None),
+        LogEvent::Line(line) => print_raw(&line).map(|()| None),
         LogEvent::Exited(exited, name) => {
             eprint_line(&format!("{name} exited with code {}", exited.code));
             Ok(Some(exited))
@@ -303,6 +304,11 @@ fn print_event(event: LogEvent) -> std::io::Result<Option<ServiceExit>> {
 }
 
 impl LogSource {
+    /// Prints a line about the log to stderr, after its prefix, which may be coloured.
+    fn report(&self, text: &str) {
+        drop(write_stderr_raw(&format!("{}{}\n", self.prefix, printable(text))));
+    }
+
     /// Reads the container's log to the end.
     async fn read(&self, options: &LogsOptions, lines: &LogSink<LogEvent>) -> Result<(), Failure> {
         let limit = if self.is_host_silent {
@@ -326,14 +332,14 @@ impl LogSource {
             Err(error) if self.read_kept(&error, lines).await? => return Ok(()),
             // Print the error without failing: some log drivers do not support reading logs back.
             Err(error) if error.engine_status().is_some() => {
-                eprint_line(&format!("{}{error}", self.prefix));
+                self.report(&error.to_string());
                 return Ok(());
             }
             Err(error) => return Err(error.into()),
         };
 
         if let Some(begins) = frames.rotated_until() {
-            eprint_line(&format!("{}berth: {}", self.prefix, rotation_notice(begins)));
+            self.report(&format!("berth: {}", rotation_notice(begins)));
         }
 
         let mut frames = frames.raw(inspected.config.tty);
@@ -360,7 +366,7 @@ impl LogSource {
     async fn read_or_report(&self, options: &LogsOptions, lines: &LogSink<LogEvent>) -> bool {
         let result = self.read(options, lines).await;
         if let Err(Failure { error: Some(error), .. }) = &result {
-            eprint_line(&format!("{}{error:#}", self.prefix));
+            self.report(&format!("{error:#}"));
         }
         result.is_ok()
     }

@@ -15,7 +15,7 @@ use super::operations::{container_display_name, service_containers};
 use crate::args::{ComposeStatsArgs, GlobalFlags, Output};
 use crate::docker::stats::{SAMPLE_INTERVAL, Sampled, print_stats};
 use crate::exit::{Failure, Outcome};
-use crate::terminal::{print, print_diagnostic};
+use crate::terminal::{print_diagnostic, print_raw};
 
 /// A container whose host takes longer is left out of that round.
 const SAMPLE_TIMEOUT: Duration = Duration::from_secs(3);
@@ -55,7 +55,7 @@ pub(super) async fn stats(global: &GlobalFlags, context: &ProjectContext, args: 
         }
 
         if follows {
-            print(CLEAR_SCREEN)?;
+            print_raw(CLEAR_SCREEN)?;
         }
         print_stats(global, args.template.as_deref(), &rows, args.no_trunc)?;
         if !unsampled.is_empty() {

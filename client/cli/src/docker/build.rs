@@ -25,7 +25,7 @@ use crate::docker::containers::engine_client;
 use crate::docker::docker_config::all_credentials;
 use crate::docker::proxies;
 use crate::exit::{FAILED, Failure, Outcome};
-use crate::terminal::{print_line, write_stderr};
+use crate::terminal::{escape_as_single_line, print_line, write_stderr_raw};
 use contexts::NamedBuildContexts;
 pub(crate) use digest::{DigestForm, build_digest};
 
@@ -179,10 +179,10 @@ async fn show_progress(mut lines: LineStream, quiet: bool) -> Result<String, Fai
         }
         if !quiet {
             let status = message.status.map(|status| match message.id {
-                Some(id) => format!("{id}: {status}\n"),
-                None => format!("{status}\n"),
+                Some(id) => escape_as_single_line(&format!("{id}: {status}")),
+                None => escape_as_single_line(&status),
             });
-            write_stderr(&message.stream.or(status).unwrap_or_default())?;
+            write_stderr_raw(&message.stream.or(status).unwrap_or_default())?;
         }
     }
     id.ok_or_else(|| Failure::new(FAILED, anyhow::Error::msg("the engine returned no image")))

@@ -20,7 +20,7 @@ use crate::documents;
 use crate::exit::{self, Failure, Outcome};
 use crate::format::OutputTemplate;
 pub(crate) use crate::remote::engine_client;
-use crate::terminal::{print, print_diagnostic, print_line};
+use crate::terminal::{print, print_diagnostic, print_line, print_raw};
 
 /// Berth's addition to the `/info` of a cluster.
 #[derive(Default, Deserialize)]
@@ -189,7 +189,7 @@ pub(crate) async fn inspect(global: &GlobalFlags, args: InspectArgs) -> Outcome 
         Some(format) => {
             let format = OutputTemplate::new(format)?;
             for document in &found {
-                print(&format.render_object(document)?)?;
+                print_raw(&format.render_object(document)?)?;
             }
         }
         None => print_line(&serde_json::to_string_pretty(&found)?)?,

@@ -21,7 +21,7 @@ use crate::docker::{build, cluster_network, containers, images, output, registry
 use crate::documents;
 use crate::exit::{self, Failure, Outcome};
 use crate::format::OutputTemplate;
-use crate::terminal::{print, print_diagnostic, print_line};
+use crate::terminal::{print_diagnostic, print_line, print_raw};
 
 /// Runs one of Docker's top-level commands, or a subcommand of one of its groups.
 pub(crate) async fn dispatch(global: &GlobalFlags, command: DockerCommand) -> Outcome {
@@ -217,7 +217,7 @@ async fn inspect(
     if let Some(template) = &args.template {
         let format = OutputTemplate::new(template)?;
         for document in &documents {
-            print(&format.render_object(document)?)?;
+            print_raw(&format.render_object(document)?)?;
         }
         return Ok(code);
     }

@@ -2,7 +2,7 @@
 
 use berth_wire::docker::{ContainerSummary, ImageHistoryItem, ImageSummary, PortSummary, SearchResult, SystemInfo};
 use berth_wire::message;
-use berth_wire::message::Advised;
+use berth_wire::message::{Advised, printable};
 use comfy_table::{Table, presets};
 
 use crate::format::Row;
@@ -24,7 +24,7 @@ pub(crate) enum ColumnWidth {
 
 /// Formats the container table; `now` is in Unix seconds.
 pub(crate) fn container_table(rows: &[ContainerSummary], width: ColumnWidth, now: i64) -> String {
-    let mut table = new_table(&[
+    let mut table = TextTable::new(&[
         "CONTAINER ID",
         "IMAGE",
         "COMMAND",
@@ -45,7 +45,7 @@ pub(crate) fn container_table(rows: &[ContainerSummary], width: ColumnWidth, now
             names.join(","),
         ]);
     }
-    render_table(&table)
+    table.render()
 }
 
 /// Formats a Unix timestamp like docker's client.
@@ -194,7 +194,7 @@ fn single_line(text: &str, width: ColumnWidth, max_chars: usize) -> String {
 pub(crate) fn format_search_results(rows: &[SearchResult], width: ColumnWidth) -> String {
     /// Length to which image descriptions are truncated in search results.
     const MAX_DESCRIPTION_CHARS: usize = 45;
-    let mut table = new_table(&["NAME", "DESCRIPTION", "STARS", "OFFICIAL"]);
+    let mut table = TextTable::new(&["NAME", "DESCRIPTION", "STARS", "OFFICIAL"]);
     for row in rows {
         table.add_row([
             row.name.clone(),
@@ -203,14 +203,14 @@ pub(crate) fn format_search_results(rows: &[SearchResult], width: ColumnWidth) -
             if row.is_official { "[OK]" } else { "" }.to_owned(),
         ]);
     }
-    render_table(&table)
+    table.render()
 }
 
 /// Formats an image's build history; `now` is in Unix seconds.
 pub(crate) fn history_table(steps: &[ImageHistoryItem], width: ColumnWidth, now: i64) -> String {
     /// Length to which Dockerfile instructions are truncated in the image history table.
     const MAX_INSTRUCTION_CHARS: usize = 45;
-    let mut table = new_table(&["IMAGE", "CREATED", "CREATED BY", "SIZE", "COMMENT"]);
+    let mut table = TextTable::new(&["IMAGE", "CREATED", "CREATED BY", "SIZE", "COMMENT"]);
     for step in steps {
         let by = single_line(&step.created_by, width, MAX_INSTRUCTION_CHARS);
         let created = if step.created > 0 {
@@ -226,7 +226,7 @@ pub(crate) fn history_table(steps: &[ImageHistoryItem], width: ColumnWidth, now:
             step.comment.clone(),
         ]);
     }
-    render_table(&table)
+    table.render()
 }
 
 /// Formats the image table, optionally with digests; `now` is in Unix seconds.
@@ -235,7 +235,7 @@ pub(crate) fn image_table(rows: &[ImageSummary], width: ColumnWidth, digests: bo
     if !digests {
         header.remove(2);
     }
-    let mut table = new_table(&header);
+    let mut table = TextTable::new(&header);
     for row in rows {
         for name in image_name_rows(row) {
             let mut line = vec![
@@ -252,16 +252,16 @@ pub(crate) fn image_table(rows: &[ImageSummary], width: ColumnWidth, digests: bo
             table.add_row(line);
         }
     }
-    render_table(&table)
+    table.render()
 }
 
 /// Formats rows as a table with a header.
 pub(crate) fn format_table(header: &[&str], lines: impl Iterator<Item = Vec<String>>) -> String {
-    let mut table = new_table(header);
+    let mut table = TextTable::new(header);
     for line in lines {
         table.add_row(line);
     }
-    render_table(&table)
+    table.render()
 }
 
 /// Formats the engine's system information.
@@ -391,20 +391,27 @@ pub(crate) fn format_size(bytes: i64) -> String {
     format!("{number}{}", DECIMAL_SIZE_UNITS[unit])
 }
 
-fn new_table(header: &[&str]) -> Table {
-    let mut table = Table::new();
-    table.load_style(presets::NOTHING);
-    table.set_header(header);
-    for column in table.column_iter_mut() {
-        column.set_padding((0, 3));
-    }
-    table
-}
+/// A table with one line for each row, whatever its cells contain.
+struct TextTable(Table);
 
-fn render_table(table: &Table) -> String {
-    let mut text = table.trim_fmt();
-    text.push('\n');
-    text
+impl TextTable {
+    fn new(header: &[&str]) -> Self {
+        let mut table = Table::new();
+        table.load_style(presets::NOTHING);
+        table.set_header(header.iter().map(|title| printable(title)));
+        for column in table.column_iter_mut() {
+            column.set_padding((0, 3));
+        }
+        Self(table)
+    }
+
+    fn add_row(&mut self, cells: impl IntoIterator<Item = String>) {
+        self.0.add_row(cells.into_iter().map(|cell| printable(&cell)));
+    }
+
+    fn render(&self) -> String {
+        self.0.trim_fmt() + "\n"
+    }
 }
 
 #[cfg(test)]
@@ -441,6 +448,15 @@ mod tests {
              0123456789ab   app     \"httpd -f -p 80 and …\"   5 seconds ago   Up 5 seconds   0.0.0.0:8000->80/tcp, 53/udp   web\n"
         );
         assert!(container_table(&[], ColumnWidth::Short, 0).starts_with("CONTAINER ID   IMAGE   COMMAND"));
+    }
+
+    #[test]
+    fn a_cell_stays_in_its_line_and_column() {
+        let row = vec!["a\nb\tc".to_owned(), "\u{1b}[2J\u{9b}\u{202e}".to_owned()];
+        assert_eq!(
+            format_table(&["A", "LONG"], [row].into_iter()),
+            "A         LONG\na\\nb\\tc   \\u{1b}[2J\\u{9b}\\u{202e}\n"
+        );
     }
 
     #[test]

@@ -7,15 +7,13 @@ use berth_wire::docker::{BlkioEntry, ContainerStats};
 
 use crate::args::{GlobalFlags, Output, PauseArgs, StatsArgs, TopArgs, UnpauseArgs};
 use crate::docker::containers::{engine_client, for_each_name};
+use crate::docker::output::format_table;
 use crate::exit::{Failure, Outcome};
 use crate::format::{OutputTemplate, Row};
 use crate::terminal::{print, print_line};
 
 /// Interval between the two samples used to compute CPU usage.
 pub(crate) const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
-
-/// Spaces between columns.
-const COLUMN_GAP: usize = 3;
 
 pub(crate) async fn pause(global: &GlobalFlags, args: PauseArgs) -> Outcome {
     let client = engine_client(global)?;
@@ -34,7 +32,10 @@ pub(crate) async fn top(global: &GlobalFlags, args: TopArgs) -> Outcome {
     let found = engine_client(global)?.top(container, &arguments).await?;
     match global.output {
         Output::Json => print_line(&serde_json::to_string(&found)?)?,
-        Output::Text => print(&format_table(&found.titles, &found.processes))?,
+        Output::Text => {
+            let titles = Vec::from_iter(found.titles.iter().map(String::as_str));
+            print(&format_table(&titles, found.processes.into_iter()))?;
+        }
     }
     Ok(0)
 }
@@ -89,9 +90,9 @@ pub(crate) fn print_stats(
             "NAME", "CPU %", "MEMORY", "LIMIT", "NET IN", "NET OUT", "READ", "WRITTEN", "PIDS",
         ];
         let host = rows.iter().any(|row| row.host.is_some()).then_some("HOST");
-        let titles = Vec::from_iter(titles.into_iter().chain(host).map(str::to_owned));
+        let titles = Vec::from_iter(titles.into_iter().chain(host));
         let cells = |row: &Sampled| Vec::from_iter(format_stats_row(&row.stats).into_iter().chain(row.host.clone()));
-        print(&format_table(&titles, &Vec::from_iter(rows.iter().map(cells))))?;
+        print(&format_table(&titles, rows.iter().map(cells)))?;
     }
     Ok(())
 }
@@ -207,23 +208,6 @@ fn format_bytes(count: u64) -> String {
     }
 }
 
-/// Formats rows as aligned columns with headers.
-fn format_table(titles: &[String], rows: &[Vec<String>]) -> String {
-    let width = |column: usize| {
-        let texts = std::iter::once(titles).chain(rows.iter().map(Vec::as_slice));
-        let lengths = texts.filter_map(|texts| Some(texts.get(column)?.chars().count()));
-        lengths.max().unwrap_or_default() + COLUMN_GAP
-    };
-    let widths: Vec<usize> = (0..titles.len()).map(width).collect();
-    let mut text = String::new();
-    for line in std::iter::once(titles).chain(rows.iter().map(Vec::as_slice)) {
-        let cells = line.iter().zip(&widths).map(|(cell, width)| format!("{cell:<width$}"));
-        text.push_str(cells.collect::<String>().trim_end());
-        text.push('\n');
-    }
-    text
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -241,13 +225,10 @@ mod tests {
     }
 
     #[test]
-    fn formats_bytes_tables_and_cpu_percent() {
+    fn formats_bytes_and_cpu_percent() {
         assert_eq!(format_bytes(1023), "1023B");
         assert_eq!(format_bytes(64 * 1024 * 1024), "64.0MiB");
         assert_eq!(format_bytes(1536), "1.5KiB");
-        let titles = ["A", "LONG"].map(ToOwned::to_owned);
-        let row = ["value", "x"].map(ToOwned::to_owned).to_vec();
-        assert_eq!(format_table(&titles, &[row]), "A       LONG\nvalue   x\n");
         let mut stats = ContainerStats::default();
         assert_eq!(cpu_percent(&stats), "0.00");
         stats.cpu_stats.cpu_usage.total_usage = 500;

@@ -13,7 +13,7 @@ use crate::docker::output;
 use crate::documents;
 use crate::exit::{FAILED, Outcome};
 use crate::format::OutputTemplate;
-use crate::terminal::{print, print_diagnostic, print_line};
+use crate::terminal::{print, print_diagnostic, print_line, print_raw};
 use crate::version::{VERSION, commit};
 
 /// Prints the client, engine and store versions. Fails only if neither the engine nor the store responds.
@@ -26,7 +26,7 @@ pub(crate) async fn version(global: &GlobalFlags, store: &EtcdClient, args: Info
         // Use the field names of `docker version`, so that existing `--format` templates work.
         let client_version = json!({ "Version": VERSION, "GitCommit": commit() });
         let document = json!({ "Client": client_version, "Server": engine.ok(), "Store": store.ok() });
-        print(&OutputTemplate::new(template)?.render_object(&document)?)?;
+        print_raw(&OutputTemplate::new(template)?.render_object(&document)?)?;
         return Ok(code);
     }
     if global.output == Output::Json {
@@ -60,7 +60,7 @@ pub(crate) async fn version(global: &GlobalFlags, store: &EtcdClient, args: Info
 pub(crate) async fn info(global: &GlobalFlags, args: InfoArgs) -> Outcome {
     let info = engine_client(global)?.advised_info().await?;
     if let Some(template) = &args.template {
-        print(&OutputTemplate::new(template)?.render_object(&info.document)?)?;
+        print_raw(&OutputTemplate::new(template)?.render_object(&info.document)?)?;
         return Ok(0);
     }
     match global.output {

@@ -3,7 +3,6 @@
 use std::time::UNIX_EPOCH;
 
 use berth_wire::https::{HttpsReport, ReasonReport};
-use berth_wire::message::printable;
 
 use crate::docker::output::{format_age, format_table};
 use crate::terminal::report_line;
@@ -40,11 +39,11 @@ fn row(error: &ReasonReport, now: i64) -> Vec<String> {
     vec![
         error.count.to_string(),
         error.status.to_string(),
-        printable(error.route.as_deref().unwrap_or("-")),
-        printable(error.task.as_deref().unwrap_or("-")),
-        printable(&error.host),
+        error.route.as_deref().unwrap_or("-").to_owned(),
+        error.task.as_deref().unwrap_or("-").to_owned(),
+        error.host.clone(),
         format!("{} ago", format_age(now.saturating_sub(error.last))),
-        printable(&error.reason),
+        error.reason.clone(),
     ]
 }
 

@@ -16,7 +16,7 @@ use crate::exit::{self, Failure, Outcome};
 use crate::keys::kv::StoreSession;
 use crate::keys::store_module::supports_module_api;
 use crate::lease::{Lease, RenewalResult};
-use crate::terminal::{log_store_problem, print_diagnostic, print_line};
+use crate::terminal::{log_store_problem, print_diagnostic, print_raw};
 use berth_services::follow::{Debounce, DirectoryWatcher, KeyValueMap, StoreBackoff};
 use key_based::KeyBasedCandidate;
 use module_based::LeaderApiCandidate;
@@ -157,7 +157,7 @@ impl LeaderPrinter {
         if let Some(leader) = leader
             && self.shown.as_deref() != Some(leader)
         {
-            print_line(leader)?;
+            print_raw(&format!("{leader}\n"))?;
         }
         self.shown = leader.map(str::to_owned);
         Ok(())

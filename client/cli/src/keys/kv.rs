@@ -16,6 +16,7 @@ use std::io::{self, Read};
 
 use berth_sdk::KeysCall;
 use berth_wire::etcd::Node;
+use berth_wire::message::printable;
 
 use crate::args::{DirArgs, GetArgs, LsArgs, MkArgs, RmArgs, SetArgs, UpdateArgs};
 use crate::exit::{Failure, Outcome};
@@ -137,7 +138,7 @@ pub(crate) async fn ls(session: &StoreSession, args: LsArgs) -> Outcome {
 fn format_listing(node: &Node, slash: bool) -> String {
     fn append_keys_recursively(nodes: &[Node], slash: bool, text: &mut String) {
         for node in nodes {
-            text.push_str(&node.key);
+            text.push_str(&printable(&node.key));
             if node.dir && slash {
                 text.push('/');
             }

@@ -28,7 +28,7 @@ use tokio::time::sleep;
 use crate::args::TemplateArgs;
 use crate::exit::{self, Failure, Outcome};
 use crate::keys::kv::StoreSession;
-use crate::terminal::{StopSignals, log_store_problem, print, print_diagnostic};
+use crate::terminal::{StopSignals, log_store_problem, print_diagnostic, print_raw};
 use crate::{config_file, shell};
 use atomic_file::{TempFile, is_up_to_date};
 use berth_services::announce::services_directory;
@@ -107,7 +107,7 @@ impl TemplateRunner {
                 Err(RenderError::Invalid(why)) => return Err(Failure::usage(why)),
             };
             match &job.target {
-                None => print(&text)?,
+                None => print_raw(&text)?,
                 Some(target) => drop(
                     self.update_target_file(at, target, &text)
                         .await

@@ -10,7 +10,7 @@ use serde_json::json;
 use super::engine_client;
 use crate::args::{CommitArgs, CpArgs, DiffArgs, ExportContainerArgs, GlobalFlags, Output};
 use crate::exit::{Failure, Outcome};
-use crate::terminal::{print, print_line};
+use crate::terminal::{escape_as_single_line, print, print_line};
 
 /// File type bits of Go's `os.FileMode`.
 const GO_MODE_DIR: u32 = 1 << 31;
@@ -239,7 +239,7 @@ pub(crate) async fn diff(global: &GlobalFlags, args: DiffArgs) -> Outcome {
                     1 => 'A',
                     _ => 'D',
                 };
-                text.push_str(&format!("{letter} {}\n", change.path));
+                text.push_str(&escape_as_single_line(&format!("{letter} {}", change.path)));
             }
             print(&text)?;
         }

@@ -13,7 +13,7 @@ use crate::args::{
 use crate::docker::run_request::update_request;
 use crate::exit::{self, Failure, Outcome};
 use crate::format::OutputTemplate;
-use crate::terminal::{print, print_diagnostic, print_line, print_warning, write_frame};
+use crate::terminal::{print_diagnostic, print_entry, print_line, print_warning, write_frame};
 
 /// Converts a time argument to the engine's timestamp format.
 pub(crate) fn parse_time_flag(flag: &str, text: Option<&str>) -> Result<Option<String>, Failure> {
@@ -83,12 +83,12 @@ pub(crate) async fn events(global: &GlobalFlags, args: EventsArgs) -> Outcome {
     let format = args.template.as_deref().map(OutputTemplate::new).transpose()?;
     while let Some(line) = events.next_line().await? {
         if let Some(format) = &format {
-            print(&format.render_object(&berth_wire::json::from_str::<serde_json::Value>(&line)?)?)?;
+            format.print_entry(&berth_wire::json::from_str::<serde_json::Value>(&line)?)?;
             continue;
         }
         match global.output {
             Output::Json => print_line(&line)?,
-            Output::Text => print_line(&format_event(&berth_wire::json::from_str(&line)?))?,
+            Output::Text => print_entry(&format_event(&berth_wire::json::from_str(&line)?))?,
         }
     }
     Ok(0)

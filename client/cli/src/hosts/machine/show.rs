@@ -10,7 +10,7 @@ use super::{Machines, client_files, local};
 use crate::args::{GlobalFlags, MachineLsArgs, Output};
 use crate::exit::Failure;
 use crate::format::{OutputTemplate, Row};
-use crate::terminal::{print, print_line};
+use crate::terminal::{print_line, print_raw};
 
 const MACHINE_COLUMN_HEADERS: [(&str, &str); 8] = [
     ("Name", "NAME"),
@@ -186,7 +186,7 @@ pub(super) fn inspect(machine: &Machine, format: Option<&str>) -> anyhow::Result
     });
 
     match format {
-        Some(format) => print(
+        Some(format) => print_raw(
             &OutputTemplate::new(format)
                 .and_then(|format| format.render_object(&document))
                 .map_err(failure_to_anyhow)?,

@@ -15,7 +15,7 @@ use crate::args::{LookupArgs, PortFilter};
 use crate::exit::{self, Failure, Outcome};
 use crate::format::OutputTemplate;
 use crate::remedies;
-use crate::terminal::{StopSignals, log_store_problem, print, print_diagnostic};
+use crate::terminal::{StopSignals, log_store_problem, print_diagnostic, print_raw};
 use berth_services::announce::{key_segment_error, parse_endpoint_key, services_directory};
 use berth_services::endpoints;
 use berth_services::error_codes::KEY_NOT_FOUND;
@@ -97,7 +97,7 @@ pub(crate) async fn lookup(session: &StoreSession, args: LookupArgs) -> Outcome 
         )));
     }
 
-    print(&query.render(&endpoints)?)?;
+    print_raw(&query.render(&endpoints)?)?;
     query.warn_without_route(&endpoints).await;
     Ok(0)
 }
@@ -168,7 +168,7 @@ impl LookupQuery<'_> {
             };
             retry.reset();
             if last.as_ref() != Some(&endpoints) {
-                print(&format!("{}\n", self.render(&endpoints)?))?;
+                print_raw(&format!("{}\n", self.render(&endpoints)?))?;
                 self.warn_without_route(&endpoints).await;
                 last = Some(endpoints);
             }

@@ -12,7 +12,7 @@ use berth_wire::message::Remedy;
 use super::{CliStyle, KeyFormat, StoreSession, failures};
 use crate::args::{HealthArgs, MemberCommand};
 use crate::exit::{CLUSTER_UNHEALTHY, Failure, Outcome, STORE_ERROR};
-use crate::terminal::{StopSignals, print, print_line, print_message};
+use crate::terminal::{StopSignals, print, print_entry, print_line, print_message};
 
 /// Poll interval of `cluster-health --forever`.
 const HEALTH_POLL_INTERVAL: Duration = Duration::from_secs(10);
@@ -39,7 +39,7 @@ async fn list(session: &StoreSession) -> Outcome {
     // Without a leader, still print the list, with no member marked as leader.
     let leader = client.leader().await.map(|leader| leader.id).unwrap_or_default();
     for member in &members {
-        print_line(&format_member(member, &leader))?;
+        print_entry(&format_member(member, &leader))?;
     }
     Ok(0)
 }
@@ -58,7 +58,7 @@ fn print_member_statuses(members: Vec<Standing>, json: bool) -> Outcome {
     } in &members
     {
         let leader = if *is_leader { &member.id } else { "" };
-        print_line(&format!("{} isLearner={is_learner}", format_member(member, leader)))?;
+        print_entry(&format!("{} isLearner={is_learner}", format_member(member, leader)))?;
     }
     Ok(0)
 }

@@ -13,7 +13,7 @@ use super::{failures, show, users};
 use crate::args::{Format, GlobalFlags, StoreClientFlags};
 use crate::docker::hints::with_user_hint;
 use crate::exit::{self, FAILED, Failure, Outcome, STORE_ERROR, STORE_UNREACHABLE};
-use crate::terminal::{eprint_line, print};
+use crate::terminal::{eprint_line, print, print_raw};
 
 /// Port used when an endpoint specifies none.
 const DEFAULT_PORT: u16 = 2379;
@@ -307,8 +307,8 @@ impl StoreSession {
     /// Prints a key in the requested output format.
     pub(crate) fn print_response(&self, response: &KeyAnswer) -> io::Result<()> {
         match &self.key_format {
-            KeyFormat::Simple => print(&show::format_simple(&response.event)),
-            KeyFormat::Extended => print(&show::format_extended(response)),
+            KeyFormat::Simple => print_raw(&show::format_simple(&response.event)),
+            KeyFormat::Extended => print_raw(&show::format_extended(response)),
             KeyFormat::Json => print(&show::format_json(&response.event)),
             KeyFormat::Unknown(name) => {
                 eprint_line(&format!("Unsupported output format: {name}"));

@@ -2,6 +2,7 @@
 
 use berth_sdk::KeyAnswer;
 use berth_wire::etcd::{Event, Node};
+use berth_wire::message::printable;
 
 /// The `simple` format: the value, or the previous value after a delete.
 pub(super) fn format_simple(event: &Event) -> String {
@@ -17,7 +18,9 @@ pub(super) fn format_extended(response: &KeyAnswer) -> String {
     let node = &response.event.node;
     let mut text = format!(
         "Key: {}\nCreated-Index: {}\nModified-Index: {}\n",
-        node.key, node.created_index, node.modified_index
+        printable(&node.key),
+        node.created_index,
+        node.modified_index
     );
     if let Some(before) = &response.event.prev_node {
         text.push_str(&format!("PrevNode.Value: {}\n", value_or_empty(before)));

@@ -2,6 +2,7 @@
 
 use berth_sdk::KeysCall;
 use berth_wire::etcd::Node;
+use berth_wire::message::printable;
 
 use super::StoreSession;
 use crate::args::TreeArgs;
@@ -51,7 +52,7 @@ struct TreeRenderer {
 
 impl TreeRenderer {
     fn label(&mut self, name: &str, node: &Node) {
-        self.text.push_str(name);
+        self.text.push_str(&printable(name));
         match &node.value {
             Some(value) if self.values && !node.dir => self.text.push_str(&format!(" = {value:?}")),
             _ if node.dir && !name.ends_with('/') => self.text.push('/'),

@@ -8,7 +8,7 @@ use berth_sdk::{KeyAnswer, KeysCall};
 use super::{CliStyle, StoreSession};
 use crate::args::WatchArgs;
 use crate::exit::{Failure, Outcome};
-use crate::terminal::{StopSignals, eprint_line, log_store_problem, print_diagnostic, print_line};
+use crate::terminal::{StopSignals, eprint_line, log_store_problem, print_diagnostic, print_entry};
 use berth_services::follow::{EventOrGap, ResumableWatch, StoreBackoff};
 
 /// Maximum number of concurrent `exec-watch` commands. At the limit the watch waits for the oldest, then
@@ -106,7 +106,7 @@ pub(crate) async fn watch(session: &StoreSession, args: WatchArgs) -> Outcome {
             continue;
         }
         if args.recursive {
-            print_line(&format!("[{}] {}", response.event.action, response.event.node.key))?;
+            print_entry(&format!("[{}] {}", response.event.action, response.event.node.key))?;
         }
         session.print_response(&response)?;
         if !args.forever {
