@@ -22,7 +22,7 @@ use bytes::BytesMut;
 use http::StatusCode;
 use serde::Serialize;
 use serde_json::{Value, json};
-use tokio::io::AsyncWriteExt as _;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, copy, sink};
 use tokio::net::{UnixListener, UnixStream};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
@@ -38,7 +38,7 @@ use crate::transport::engines::LOCAL_TIMEOUT;
 use crate::transport::http::BufferedResponse;
 use crate::transport::tls::CONNECT_TIMEOUT;
 use project::Caller;
-use request_head::RequestHead;
+use request_head::{BodyTooLarge, RequestHead};
 
 mod age_filters;
 mod commands;
@@ -77,6 +77,10 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 /// dockerd's response to a malformed HTTP request.
 const BAD_REQUEST: &[u8] =
     b"HTTP/1.1 400 Bad Request\r\nContent-Type: text/plain; charset=utf-8\r\nConnection: close\r\n\r\n400 Bad Request";
+/// How much of a request is discarded after an early response, and for how long. A client that sends more gets a broken
+/// pipe. The engine has the same limits.
+const MAX_DISCARDED_BYTES: u64 = 256 << 20;
+const DISCARD_TIMEOUT: Duration = Duration::from_secs(60);
 /// Delay after a failed `accept`.
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -159,6 +163,17 @@ fn name_host_in_disk_errors(name: String) {
     berth_wire::failure::name_full_hosts(|| NAME.lock().unwrap_or_else(PoisonError::into_inner).clone());
 }
 
+/// Sends a connection's last response to a client that may still be sending its request. Most clients read only once
+/// they have sent it all, and would report a broken pipe instead of the response.
+async fn respond_early(client: &mut UnixStream, response: &[u8]) -> io::Result<()> {
+    client.write_all(response).await?;
+    client.shutdown().await?;
+
+    let mut rest = client.take(MAX_DISCARDED_BYTES);
+    drop(timeout(DISCARD_TIMEOUT, copy(&mut rest, &mut sink())).await);
+    Ok(())
+}
+
 /// Whether a host has responded, and with a 2xx status.
 fn is_success(response: &Result<BufferedResponse, ClusterError>) -> bool {
     response.as_ref().is_ok_and(|response| response.status.is_success())
@@ -233,7 +248,9 @@ impl Router {
             let mut head = match read {
                 Ok(Some(head)) => head,
                 Ok(None) => break,
-                Err(error) if error.kind() == io::ErrorKind::InvalidData => return client.write_all(BAD_REQUEST).await,
+                Err(error) if error.kind() == io::ErrorKind::InvalidData => {
+                    return respond_early(&mut client, BAD_REQUEST).await;
+                }
                 Err(error) => return Err(error),
             };
 
@@ -247,15 +264,27 @@ impl Router {
             }
 
             pipelined = head.prepare_keep_alive(&mut client).await?;
-            let is_reusable = match caller {
-                Some(caller) => self.serve_project_request(head, &mut client, caller).await?,
-                None => boxed(self.serve_request(head, &mut client)).await?,
+            let served = match caller {
+                Some(caller) => self.serve_project_request(head, &mut client, caller).await,
+                None => boxed(self.serve_request(head, &mut client)).await,
+            };
+            let is_reusable = match served.map_err(io::Error::downcast::<BodyTooLarge>) {
+                Ok(is_reusable) => is_reusable,
+                Err(Ok(too_large)) => return self.refuse_body(&mut client, &too_large).await,
+                Err(Err(error)) => return Err(error),
             };
             if !is_reusable {
                 break;
             }
         }
         Ok(())
+    }
+
+    async fn refuse_body(&self, client: &mut UnixStream, error: &BodyTooLarge) -> io::Result<()> {
+        let body = format!("{}\n", json!({ "message": error.to_string() }));
+        let is_reusable = false;
+        let response = self.response(StatusCode::PAYLOAD_TOO_LARGE, &body, is_reusable);
+        respond_early(client, response.as_bytes()).await
     }
 
     /// Serves one request at a project socket. Returns whether the connection can be reused.
@@ -372,6 +401,12 @@ impl Router {
         )
     }
 
+    fn response(&self, status: StatusCode, body: &str, is_reusable: bool) -> String {
+        let close = if is_reusable { "" } else { "Connection: close\r\n" };
+        let headers = self.response_headers(status);
+        format!("{headers}Content-Length: {}\r\n{close}\r\n{body}", body.len())
+    }
+
     /// Responds directly, without an engine. Returns whether the connection can be reused.
     async fn respond(
         &self,
@@ -386,13 +421,12 @@ impl Router {
             Some(_) | None => String::new(),
         };
 
-        let close = if head.is_reusable { "" } else { "Connection: close\r\n" };
-        let response = format!(
-            "{}Content-Length: {}\r\n{close}\r\n{body}",
-            self.response_headers(status),
-            body.len()
-        );
-        client.write_all(response.as_bytes()).await?;
+        let response = self.response(status, &body, head.is_reusable);
+        if head.has_body() && !head.is_reusable {
+            respond_early(client, response.as_bytes()).await?;
+        } else {
+            client.write_all(response.as_bytes()).await?;
+        }
         Ok(head.is_reusable)
     }
 

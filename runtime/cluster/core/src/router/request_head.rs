@@ -15,7 +15,8 @@ pub(crate) const API_VERSION: &str = "1.44";
 /// Maximum size of the request headers, the same as in the engine.
 const MAX_HEADER_BYTES: usize = 64 << 10;
 const MAX_HEADERS: usize = 100;
-/// Maximum size of a request body that the router buffers.
+/// Maximum size of a request body that the router buffers. A larger one gets 413 if the router must read it, and is
+/// otherwise streamed to the engine.
 const MAX_BODY_BYTES: usize = 4 << 20;
 /// Some minimal clients put unescaped JSON in the URL. The engines accept that, but `http::Uri` does not, and it
 /// drops all that follows a `#`.
@@ -40,6 +41,11 @@ pub(super) struct RequestHead {
     /// Whether the connection can be kept alive for another request, because this one has been read completely.
     pub(super) is_reusable: bool,
 }
+
+/// The error of [`RequestHead::read_body`] for a body over its limit.
+#[derive(Debug, thiserror::Error)]
+#[error("the request's body is over the cluster socket's limit of {MAX_BODY_BYTES} bytes")]
+pub(super) struct BodyTooLarge;
 
 fn malformed_request_error(why: impl ToString) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, why.to_string())
@@ -253,7 +259,7 @@ impl RequestHead {
     /// Reads the whole body, leaving it buffered for forwarding.
     pub(super) async fn read_body(&mut self, client: &mut (impl AsyncRead + AsyncWrite + Unpin)) -> io::Result<Bytes> {
         let body = self.read_body_up_to(client, MAX_BODY_BYTES).await?;
-        body.ok_or_else(|| malformed_request_error("request body is too large"))
+        body.ok_or_else(|| io::Error::other(BodyTooLarge))
     }
 
     /// Reads the body, or returns `None` if it exceeds `limit`. It can still be forwarded in that case.
@@ -262,6 +268,12 @@ impl RequestHead {
         client: &mut (impl AsyncRead + AsyncWrite + Unpin),
         limit: usize,
     ) -> io::Result<Option<Bytes>> {
+        let is_chunked = self.header("transfer-encoding").is_some();
+        let length = if is_chunked { 0 } else { self.content_length() };
+        if length > limit {
+            return Ok(None);
+        }
+
         // The client waits for this before it sends the body. The header is removed, so that the engine does not repeat
         // it.
         if self.header("expect").is_some() {
@@ -269,8 +281,6 @@ impl RequestHead {
             client.write_all(b"HTTP/1.1 100 Continue\r\n\r\n").await?;
         }
 
-        let is_chunked = self.header("transfer-encoding").is_some();
-        let length = if is_chunked { 0 } else { self.content_length() };
         loop {
             let body = if is_chunked {
                 decode_chunked(&self.rest)?
@@ -280,7 +290,7 @@ impl RequestHead {
             if let Some(body) = body {
                 return Ok((body.len() <= limit).then(|| body.into()));
             }
-            if length.max(self.rest.len()) > limit {
+            if self.rest.len() > limit {
                 return Ok(None);
             }
 

@@ -2,7 +2,7 @@
 
 use std::io;
 
-use axum::body::Body;
+use axum::body::{Body, HttpBody as _};
 use berth_engine::{ChunkReader, StallPolicy};
 use bytes::{Bytes, BytesMut};
 use http::{Request, header};
@@ -23,7 +23,15 @@ const CHUNK_QUEUE_CAPACITY: usize = 16;
 
 /// Reads the whole body, up to the JSON size limit.
 pub(crate) async fn read_bytes(request: Request<Body>) -> Result<Bytes, Failure> {
-    let mut body = request.into_body();
+    read_up_to(request.into_body(), MAX_JSON_BYTES).await
+}
+
+/// Reads a whole body. Fails as soon as it is known to have more than `max_bytes`.
+pub(super) async fn read_up_to(mut body: Body, max_bytes: usize) -> Result<Bytes, Failure> {
+    if body.size_hint().lower() > max_bytes as u64 {
+        return Err(Failure::BodyTooLong(max_bytes));
+    }
+
     let mut bytes = BytesMut::new();
     let stalled = |_| Failure::Body("no data received for a minute".to_owned());
     while let Some(frame) = tokio::time::timeout(STALL_TIMEOUT, body.frame())
@@ -34,8 +42,8 @@ pub(crate) async fn read_bytes(request: Request<Body>) -> Result<Bytes, Failure>
         let Some(chunk) = frame.data_ref() else {
             continue;
         };
-        if bytes.len() + chunk.len() > MAX_JSON_BYTES {
-            return Err(Failure::BodyTooLong(MAX_JSON_BYTES));
+        if bytes.len() + chunk.len() > max_bytes {
+            return Err(Failure::BodyTooLong(max_bytes));
         }
         bytes.extend_from_slice(chunk);
     }

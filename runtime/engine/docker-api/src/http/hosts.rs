@@ -2,11 +2,12 @@
 
 use std::sync::Arc;
 
-use axum::body::{Body, to_bytes};
+use axum::body::Body;
 use berth_engine::{ImageSource, Status};
 use berth_wire::task_commands::ContainerCommand;
 use http::{Request, StatusCode};
 
+use super::body::read_up_to;
 use super::{Api, ApiResult, Params, json, unhandled_route_error};
 use crate::error::Failure;
 
@@ -40,8 +41,7 @@ pub(super) async fn handle(api: &Arc<Api>, path: &[&str], request: Request<Body>
     let (mut head, body) = request.into_parts();
     // The extensions refer to the client's connection, which the cluster's handler may outlive.
     head.extensions.clear();
-    let body = to_bytes(body, MAX_BODY_BYTES).await;
-    let body = body.map_err(|error| Failure::Body(error.to_string()))?;
+    let body = read_up_to(body, MAX_BODY_BYTES).await?;
     let response = hosts.handle(path, Request::from_parts(head, body)).await;
     response.ok_or_else(|| unhandled_route_error(method.as_str(), path))
 }
