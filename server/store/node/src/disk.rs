@@ -44,7 +44,7 @@ pub(crate) use spool::Spool;
 pub(crate) use stats::DiskMetrics;
 
 use berth_replica::wal::SavedSnapshots as _;
-use berth_replica::{Persist, Recovered, SnapshotMeta};
+use berth_replica::{Millis, Persist, Recovered, SnapshotMeta};
 use berth_store::Store;
 use error::corruption_error;
 use lock::DataDirLock;
@@ -274,6 +274,11 @@ impl Disk {
     /// Lets the next start tell damage in the last write from an unfinished write. For a clean stop.
     pub(crate) fn confirm_last_write(&mut self) -> Result<(), DiskError> {
         self.stop_on_error(|disk| disk.log.confirm_last_batch())
+    }
+
+    /// Does the same once the log has been idle for long enough. Blocks for at most two syncs.
+    pub(crate) fn confirm_if_idle(&mut self, idle_ms: Millis) -> Result<(), DiskError> {
+        self.stop_on_error(|disk| disk.log.confirm_if_idle(idle_ms))
     }
 
     pub(crate) fn data_dir(&self) -> &Path {

@@ -55,6 +55,8 @@ impl PublishedStateVersion {
 
 pub(crate) struct Effects {
     disk: Disk,
+    /// When the last WAL write ended.
+    last_write_at: Millis,
     pub(crate) shared: Arc<SharedNodeState>,
     pub(crate) hub: WatchHub,
     /// Writes awaiting a reply. The replica limits their number.
@@ -105,6 +107,7 @@ impl Effects {
 
         Effects {
             disk,
+            last_write_at: 0,
             hub: WatchHub::new(Arc::clone(&shared)),
             shared,
             is_host_store: false,
@@ -136,6 +139,15 @@ impl Effects {
         if let Err(error) = self.disk.compact(through) {
             exit_with_error("cannot compact the log", &error);
         }
+    }
+
+    /// See [`Disk::confirm_if_idle`].
+    pub(crate) fn confirm_idle_log(&mut self, now: Millis) {
+        self.shared.metrics.set_write_started(Some(now));
+        if let Err(error) = self.disk.confirm_if_idle(now.saturating_sub(self.last_write_at)) {
+            exit_with_error("cannot write the log", &error);
+        }
+        self.shared.metrics.set_write_started(None);
     }
 
     /// Deletes the older snapshot in the background. The receiver gets whether that has succeeded.
@@ -389,6 +401,7 @@ impl Effects {
             exit_with_error("cannot write the log", &error);
         }
         self.shared.metrics.set_write_started(None);
+        self.last_write_at = self.peers.cluster().clock.now();
         for message in persist.send_after {
             self.peers.send(message);
         }

@@ -14,10 +14,11 @@ mod replay;
 mod retention;
 mod segment;
 mod spare;
+mod tail;
 
 pub use error::WalError;
 pub use files::Files;
-pub use journal::{Journal, remove_segment};
+pub use journal::{CONFIRMATION_DELAY_MS, CONFIRMATION_SYNC_DELAY_MS, Journal, remove_segment};
 pub use reader::{OpenedJournal, open};
 pub use record::{HEADER_BYTES, Header, Kind, RECORD_ALIGNMENT, Record, RecordPosition, write as write_record};
 pub use recovery::{SavedSnapshots, recover};
@@ -28,3 +29,4 @@ pub use segment::{
     encode_segment_header, is_all_zeros, parse_segment_number, path, scan,
 };
 pub use spare::{SpareSegment, TEMP_SEGMENT_NAME, preallocate};
+pub use tail::Tail;

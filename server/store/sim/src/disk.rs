@@ -1,5 +1,7 @@
 //! A member's simulated storage: the real WAL code on a simulated disk, the snapshots, and a reference model of both.
 
+#[cfg(test)]
+mod last_batch_tests;
 mod planted;
 
 use crate::model::{DiskModel, LogState};
@@ -189,6 +191,15 @@ impl Disk {
         Ok(())
     }
 
+    /// Confirms the last batch if the log has been idle for long enough.
+    pub(crate) fn confirm_if_idle(&mut self, now_us: u64) -> Result<(), DiskError> {
+        let Some(running) = self.running.as_mut().filter(|_| self.queue.is_empty()) else {
+            return Ok(());
+        };
+        let idle_us = now_us.saturating_sub(self.busy_until);
+        running.journal.confirm_if_idle(idle_us / 1_000)
+    }
+
     /// Whether a received snapshot is being written.
     pub(crate) fn is_installing_snapshot(&self) -> bool {
         self.queue.iter().any(|persist| persist.snapshot.is_some())
@@ -357,8 +368,7 @@ impl Disk {
         Ok(recovered)
     }
 
-    /// Flips a random bit on disk, except in the WAL's last batch, where corruption is indistinguishable from
-    /// a torn write.
+    /// Flips a random bit on disk, except in the WAL's last batch, where corruption can look like a torn write.
     pub(crate) fn flip_random_bit(&mut self, prng: &mut Prng) {
         let mut disk = self.files.0.borrow_mut();
         let files: Vec<(PathBuf, usize)> = disk
@@ -386,7 +396,7 @@ impl Disk {
     }
 }
 
-/// The byte range of a segment in which corruption is indistinguishable from a torn write: its last batch.
+/// The byte range of a segment in which corruption can look like a torn write: its last batch, or the confirmation.
 fn undetectable_corruption_range(path: &Path, bytes: &[u8]) -> std::ops::Range<usize> {
     let Some(number) = wal::parse_segment_number(path) else {
         return 0..0;
@@ -400,91 +410,4 @@ fn undetectable_corruption_range(path: &Path, bytes: &[u8]) -> std::ops::Range<u
     let last = scan.records.last();
     let header = last.and_then(|last| Header::parse_at(bytes, seed, last.offset));
     header.map_or(SEGMENT_HEADER_BYTES, |header| header.synced)..scan.end
-}
-
-#[cfg(test)]
-mod tests {
-    use super::{Disk, WAL_DIR};
-    use crate::prng::Prng;
-    use crate::sim_fs::{CrashMode, DiskError};
-    use berth_replica::wal::{self, Files as _, SEGMENT_HEADER_BYTES};
-    use berth_replica::{Entry, HardState, Persist};
-    use std::path::Path;
-
-    const SEGMENT_BYTES: u64 = 1_024;
-
-    /// A disk whose log has one synced entry with `bytes` of data.
-    fn disk_with_one_write(bytes: usize, prng: &mut Prng) -> Disk {
-        let tears_between = false;
-        let mut disk = Disk::new(SEGMENT_BYTES, Prng::new(1, "salts"), None, tears_between);
-        let power_loss = false;
-        disk.recover(prng, power_loss).unwrap();
-
-        let persist = Persist {
-            number: 1,
-            snapshot: None,
-            entries: vec![Entry {
-                index: 1,
-                term: 1,
-                data: vec![7; bytes].into(),
-                ..Entry::default()
-            }],
-            hard_state: Some(HardState {
-                term: 1,
-                vote: 1,
-                commit: 0,
-            }),
-            must_sync: true,
-            send_after: Vec::new(),
-        };
-        disk.execute_write(&persist).unwrap();
-        disk
-    }
-
-    fn stop_cleanly(disk: &mut Disk) -> Result<(), DiskError> {
-        disk.running.take().unwrap().journal.confirm_last_batch()
-    }
-
-    #[test]
-    fn power_loss_during_a_clean_stop_keeps_the_log_readable() {
-        for seed in 0..1_000 {
-            let mut prng = Prng::new(seed, "stop");
-            // The write ends anywhere, up to beyond the segment's end.
-            let mut disk = disk_with_one_write(usize::try_from(seed).unwrap(), &mut prng);
-            disk.files.0.borrow_mut().power_loss_countdown = Some(prng.below(3));
-            let _cut = stop_cleanly(&mut disk);
-            let mode = CrashMode::random(&mut prng);
-            disk.crash(&mut prng, mode);
-
-            let power_loss = false;
-            let recovered = disk.recover(&mut prng, power_loss).unwrap();
-            assert_eq!(
-                (recovered.entries.len(), recovered.hard_state.vote),
-                (1, 1),
-                "seed {seed}"
-            );
-        }
-    }
-
-    #[test]
-    fn damage_after_a_clean_stop_never_discards_the_last_write() {
-        let path = wal::path(Path::new(WAL_DIR), 1);
-        let mut prng = Prng::new(1, "damage");
-        let mut disk = disk_with_one_write(100, &mut prng);
-        stop_cleanly(&mut disk).unwrap();
-        let length = disk.files.read(&path, SEGMENT_BYTES).unwrap().len();
-
-        let mut refused = 0;
-        for offset in SEGMENT_HEADER_BYTES..length {
-            let mut disk = disk_with_one_write(100, &mut prng);
-            stop_cleanly(&mut disk).unwrap();
-            disk.crash(&mut prng, CrashMode::LoseAll);
-            disk.files.0.borrow_mut().flip_bits(&path, offset, 1);
-            match disk.recover_from_files() {
-                Ok(recovered) => assert_eq!(recovered.entries.len(), 1, "offset {offset}"),
-                Err(_) => refused += 1,
-            }
-        }
-        assert!(refused > 100, "{refused}");
-    }
 }

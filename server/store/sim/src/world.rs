@@ -417,6 +417,10 @@ impl World {
             self.members[at].clock.jump_ahead(3_600_000);
         }
         self.trace.record(self.now, "tick", &[self.members[at].id]);
+        if let Err(error) = self.members[at].disk.confirm_if_idle(self.now) {
+            return self.on_disk_error(at, &error);
+        }
+
         let paused = self.members[at].disk.is_full() && !self.reduction.no_expiry_pause;
         if std::mem::replace(&mut self.members[at].expiry_paused, paused) != paused {
             self.record_coverage("time paused or resumed");

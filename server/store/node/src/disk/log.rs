@@ -9,7 +9,7 @@ use crate::disk::stats::DiskMetrics;
 use crate::disk::throttle::IoThrottle;
 use crate::disk::{Options, files};
 use berth_replica::wal::{self, Files, Journal, OpenedJournal, ReplayedLog};
-use berth_replica::{Entry, HardState, Recovered, SnapshotMeta};
+use berth_replica::{Entry, HardState, Millis, Recovered, SnapshotMeta};
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
@@ -83,6 +83,11 @@ impl Log {
         let Log { journal, preparer } = self;
         preparer.take_error()?;
         journal.append(&mut || preparer.take(), mark, entries, hard_state, must_sync)
+    }
+
+    /// See [`Journal::confirm_if_idle`].
+    pub(super) fn confirm_if_idle(&mut self, idle_ms: Millis) -> Result<(), DiskError> {
+        self.journal.confirm_if_idle(idle_ms)
     }
 
     /// See [`Journal::confirm_last_batch`].

@@ -2,9 +2,13 @@
 //!
 //! Batches are atomic and never span segments. A segment starts with the current hard state, so that older
 //! segments can be deleted, and ends with a seal record, so that truncation of an older segment is detected.
+//!
+//! Only a later record shows that a batch was synced. So a log that falls idle gets a *confirmation*, a repeat of the
+//! hard state. Without it, the next start could take damage in the last batch for a torn write, and discard it.
 
 use crate::codec::{MAX_ENTRY_BYTES, encode_entry};
 use crate::effect::SnapshotMeta;
+use crate::input::Millis;
 use crate::wal::error::WalError;
 use crate::wal::files::Files;
 use crate::wal::record::{self, HEADER_BYTES, Kind, Record, RecordPosition};
@@ -21,6 +25,15 @@ const SEAL_RECORD_BYTES: usize = HEADER_BYTES;
 /// Size of the hard state record at the start of a segment.
 const HARD_STATE_BYTES: usize = HEADER_BYTES + 24;
 
+/// Every batch leaves space for its confirmation and for the seal, so that a full disk cannot prevent either.
+const TRAILER_BYTES: usize = HARD_STATE_BYTES + SEAL_RECORD_BYTES;
+
+/// The last batch is confirmed after this long without a write. A client that awaits each response is faster.
+pub const CONFIRMATION_DELAY_MS: Millis = 50;
+
+/// A confirmation is synced after this long without a write. Until then, it can share the next batch's sync.
+pub const CONFIRMATION_SYNC_DELAY_MS: Millis = 1_000;
+
 /// Supplies the next preallocated segment; if none can be created in time, the write that needs it fails.
 type SegmentSupplier<'a, F> = dyn FnMut() -> Result<SpareSegment<<F as Files>::File>, <F as Files>::Error> + 'a;
 
@@ -36,6 +49,8 @@ pub struct Journal<F: Files> {
     hard_state: HardState,
     /// The index of the last Raft log entry in the WAL.
     last: u64,
+    /// Whether no record shows yet that the last batch was synced.
+    needs_confirmation: bool,
     buffer: Vec<u8>,
 }
 
@@ -85,14 +100,18 @@ impl<F: Files> Journal<F> {
         current: Segment<F::File>,
         replay: &ReplayedLog,
     ) -> Journal<F> {
+        let segment_bytes = usize::try_from(segment_bytes).unwrap_or(usize::MAX);
+        // A crash may have come before the confirmation. If it did not, a second one does no harm where it fits.
+        let needs_confirmation = !current.is_empty() && current.offset + TRAILER_BYTES <= segment_bytes;
         Journal {
             files,
             dir: dir.to_path_buf(),
-            segment_bytes: usize::try_from(segment_bytes).unwrap_or(usize::MAX),
+            segment_bytes,
             older,
             current,
             hard_state: replay.hard_state.clone(),
             last: replay.last_index(),
+            needs_confirmation,
             buffer: Vec::new(),
         }
     }
@@ -160,7 +179,7 @@ impl<F: Files> Journal<F> {
         hard_state: Option<&HardState>,
     ) -> Result<(), F::Error> {
         // Leave space for two hard states: the one that starts a segment, and the batch's own.
-        let capacity = self.segment_bytes - SEGMENT_HEADER_BYTES - SEAL_RECORD_BYTES - 2 * HARD_STATE_BYTES;
+        let capacity = self.segment_bytes - SEGMENT_HEADER_BYTES - TRAILER_BYTES - 2 * HARD_STATE_BYTES;
         let mut size: usize = records.iter().map(Record::disk_size).sum();
         let needs_split = |size: usize, records: &[Record]| size > capacity && records.len() > 1;
 
@@ -200,9 +219,11 @@ impl<F: Files> Journal<F> {
 
     fn write_batch(&mut self, next_segment: &mut SegmentSupplier<'_, F>, records: &[Record]) -> Result<(), F::Error> {
         let size: usize = records.iter().map(Record::disk_size).sum();
-        if !self.current.is_empty() && self.current.offset + size + SEAL_RECORD_BYTES > self.segment_bytes {
+        if !self.current.is_empty() && self.current.offset + size + TRAILER_BYTES > self.segment_bytes {
             self.rotate_segment(next_segment)?;
         }
+
+        self.needs_confirmation = true;
         if self.current.is_empty() {
             let hard_state = Record::hard_state(&self.hard_state);
             self.write_to_current(std::iter::once(&hard_state).chain(records))
@@ -264,19 +285,29 @@ impl<F: Files> Journal<F> {
         Ok(())
     }
 
-    /// Repeats the hard state at a clean stop. Only a later record shows that a batch was synced, so without this one,
-    /// the next start would take damage in the last batch for a torn write, and discard it.
-    ///
-    /// Writes nothing if the segment is full, since a stop must not wait for disk space.
+    /// Confirms the last batch once that is due. `idle_ms` is the time since the last [`Journal::append`].
+    pub fn confirm_if_idle(&mut self, idle_ms: Millis) -> Result<(), F::Error> {
+        if idle_ms >= CONFIRMATION_SYNC_DELAY_MS {
+            self.confirm_last_batch()
+        } else if idle_ms >= CONFIRMATION_DELAY_MS {
+            self.write_confirmation()
+        } else {
+            Ok(())
+        }
+    }
+
+    /// Confirms the last batch durably, unless that is done already. Never waits for disk space.
     pub fn confirm_last_batch(&mut self) -> Result<(), F::Error> {
-        let fits = self.current.offset + HARD_STATE_BYTES + SEAL_RECORD_BYTES <= self.segment_bytes;
-        if self.current.is_empty() || !fits {
+        self.write_confirmation()?;
+        self.sync()
+    }
+
+    fn write_confirmation(&mut self) -> Result<(), F::Error> {
+        if !std::mem::take(&mut self.needs_confirmation) {
             return Ok(());
         }
-
         self.sync()?;
-        self.write_to_current(std::iter::once(&Record::hard_state(&self.hard_state)))?;
-        self.sync()
+        self.write_to_current(std::iter::once(&Record::hard_state(&self.hard_state)))
     }
 
     /// Drops the oldest segments whose entry indexes are all `< keep_from` and `<= through`, and returns

@@ -6,6 +6,7 @@ use crate::wal::journal::{Journal, SealedSegment, Segment};
 use crate::wal::replay::ReplayedLog;
 use crate::wal::segment::{self, MAX_SEGMENT_BYTES, SegmentScan};
 use crate::wal::spare::{self, SpareSegment, TEMP_SEGMENT_NAME};
+use crate::wal::tail::Tail;
 use std::collections::VecDeque;
 use std::path::Path;
 
@@ -165,7 +166,7 @@ impl<'a, F: Files> Reader<'a, F> {
         scan: &SegmentScan<'_>,
         length: u64,
     ) -> Result<(), F::Error> {
-        if scan.dirty {
+        if scan.tail == Tail::Torn {
             tracing::warn!(
                 segment = %path.display(),
                 offset = scan.end,
@@ -183,7 +184,7 @@ impl<'a, F: Files> Reader<'a, F> {
         scan: &SegmentScan<'_>,
         length: usize,
     ) -> Result<(), F::Error> {
-        if spare.number != self.next_number || scan.dirty || (length as u64) < self.segment_bytes {
+        if spare.number != self.next_number || scan.tail != Tail::Empty || (length as u64) < self.segment_bytes {
             return self.files.remove(path);
         }
         self.next_number = spare.number + 1;

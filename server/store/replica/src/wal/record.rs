@@ -153,7 +153,8 @@ fn initial_crc(seed: u32, offset: u32) -> u32 {
 #[derive(Debug)]
 pub struct Header {
     data_crc: u32,
-    length: usize,
+    /// The length of the payload, without its padding.
+    pub(super) length: usize,
     /// The offset up to which the segment had been fsynced before this record's batch was written.
     pub synced: usize,
     /// The numeric record type.

@@ -5,6 +5,7 @@ use crate::effect::SnapshotMeta;
 use crate::wal::error::{WalError, corruption_error};
 use crate::wal::record::{self, HEADER_BYTES, Kind};
 use crate::wal::segment::{ScannedRecord, SegmentScan};
+use crate::wal::tail::Tail;
 use prost::bytes::Bytes;
 use raft::eraftpb::{Entry, HardState};
 use std::path::Path;
@@ -51,6 +52,11 @@ impl ReplayedLog {
         scan: &SegmentScan<'_>,
         needed_from: u64,
     ) -> Result<(), WalError> {
+        if scan.tail == Tail::Damaged {
+            let reason = "the last write is invalid in a way that no crash explains";
+            return Err(corruption_error(path, scan.end, reason));
+        }
+
         let is_needed = |record: &&ScannedRecord<'_>| record.kind == Kind::Entry && record.index >= needed_from;
         let first = scan
             .records

@@ -1,7 +1,8 @@
-//! The WAL segment format: the header, scanning the records, and telling a torn tail from corruption.
+//! The WAL segment format: the header, and scanning the records.
 
 use crate::wal::error::{WalError, corruption_error};
 use crate::wal::record::{Header, Kind, RECORD_ALIGNMENT, u32_at, u64_at};
+use crate::wal::tail::{self, Tail};
 use std::path::{Path, PathBuf};
 
 /// Size of a segment header: magic (8 bytes), version, checksum (4 each), segment number, salt (8 each).
@@ -101,20 +102,19 @@ pub struct SegmentScan<'a> {
     pub end: usize,
     /// Whether the segment is sealed, so the log continues in the next one.
     pub sealed: bool,
-    /// Whether nonzero bytes follow the last complete batch.
-    pub dirty: bool,
+    /// What follows the last complete batch.
+    pub tail: Tail,
     /// Whether the segment contains any record, even a partially written one.
     pub used: bool,
 }
 
-/// Scans a segment. Data after the last complete batch is a torn write, unless a later record shows that this
-/// offset had been synced; then it is corruption.
+/// Scans a segment. Fails if a later record shows that data after the last complete batch had been synced.
 pub fn scan<'a>(path: &Path, seed: u32, bytes: &'a [u8]) -> Result<SegmentScan<'a>, WalError> {
     let mut scan = SegmentScan {
         records: Vec::new(),
         end: SEGMENT_HEADER_BYTES,
         sealed: false,
-        dirty: false,
+        tail: Tail::Empty,
         used: false,
     };
 
@@ -150,18 +150,20 @@ pub fn scan<'a>(path: &Path, seed: u32, bytes: &'a [u8]) -> Result<SegmentScan<'
     }
 
     scan.used = at > SEGMENT_HEADER_BYTES;
-    if !scan.sealed {
-        check_torn_tail(path, seed, bytes, &mut scan)?;
+    if scan.sealed || is_all_zeros(bytes.get(scan.end..).unwrap_or_default()) {
+        return Ok(scan);
     }
+
+    check_later_records(path, seed, bytes, &mut scan)?;
+    scan.tail = if tail::may_be_torn(bytes, seed, at) {
+        Tail::Torn
+    } else {
+        Tail::Damaged
+    };
     Ok(scan)
 }
 
-fn check_torn_tail(path: &Path, seed: u32, bytes: &[u8], scan: &mut SegmentScan<'_>) -> Result<(), WalError> {
-    let tail = bytes.get(scan.end..).unwrap_or_default();
-    scan.dirty = !is_all_zeros(tail);
-    if !scan.dirty {
-        return Ok(());
-    }
+fn check_later_records(path: &Path, seed: u32, bytes: &[u8], scan: &mut SegmentScan<'_>) -> Result<(), WalError> {
     for offset in (scan.end..bytes.len()).step_by(RECORD_ALIGNMENT) {
         if let Some(header) = Header::parse_at(bytes, seed, offset) {
             scan.used = true;

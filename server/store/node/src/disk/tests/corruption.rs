@@ -17,6 +17,12 @@ fn write_five_batches(scratch: &TempDataDir) -> Vec<usize> {
     ends
 }
 
+fn zero_bytes(path: &Path, range: std::ops::Range<usize>) {
+    let mut bytes = fs::read(path).unwrap();
+    bytes[range].fill(0);
+    fs::write(path, bytes).unwrap();
+}
+
 /// Decodes the entries from the bytes of segment 1.
 fn decode_segment_entries(bytes: &[u8]) -> Result<Vec<Entry>, WalError> {
     let path = Path::new("segment");
@@ -34,9 +40,7 @@ fn torn_final_write_is_discarded_at_any_offset() {
     for cut in ends[3]..ends[4] {
         let mut zeroed = intact.clone();
         zeroed[cut..].fill(0);
-        let mut garbage = intact.clone();
-        garbage[cut..ends[4]].iter_mut().for_each(|byte| *byte ^= 0x5a);
-        for bytes in [zeroed, garbage, intact[..cut].to_vec()] {
+        for bytes in [zeroed, intact[..cut].to_vec()] {
             fs::write(scratch.segment_path(1), bytes).unwrap();
             let OpenedDisk {
                 mut disk, recovered, ..
@@ -60,10 +64,10 @@ fn tail_of_discarded_write_does_not_reappear() {
     scratch.with_disk(|disk| {
         persist(disk, entries(1..=1, 1));
         start = SEGMENT_HEADER_BYTES + usize::try_from(disk.metrics().bytes_written()).unwrap();
-        persist(disk, entries(2..=4, 1));
+        persist(disk, entries(2..=20, 1));
     });
-    // Simulate a torn write: the first page of the last write is lost, while its other pages reached the disk.
-    flip_bit(&scratch.segment_path(1), start + 3, 0);
+    // Simulate a torn write: the first sector of the last write is lost, while its other sectors reached the disk.
+    zero_bytes(&scratch.segment_path(1), start..512);
     scratch.with_disk(|disk| persist(disk, entries(2..=2, 1)));
     assert_eq!(scratch.recover_state().entries, entries(1..=2, 1));
 }
@@ -78,7 +82,7 @@ fn batches_are_atomic() {
             .unwrap();
         end = SEGMENT_HEADER_BYTES + usize::try_from(disk.metrics().bytes_written()).unwrap();
     });
-    flip_bit(&scratch.segment_path(1), end - 1, 0);
+    zero_bytes(&scratch.segment_path(1), end - 8..end);
     let recovered = scratch.recover_state();
     assert_eq!(recovered.entries, entries(1..=1, 1));
     assert_eq!(recovered.hard_state, HardState::default());
@@ -90,25 +94,49 @@ fn bit_flips_in_last_segment_never_fabricate_entries() {
     let ends = write_five_batches(&scratch);
     let intact = fs::read(scratch.segment_path(1)).unwrap();
     let written = entries(1..=5, 1);
-    let (mut rejected, mut truncated) = (0, 0);
     for bit in 0..intact.len() * 8 {
         let mut bytes = intact.clone();
         bytes[bit / 8] ^= 1 << (bit % 8);
-        match decode_segment_entries(&bytes) {
-            Ok(found) => {
-                assert!(written.starts_with(&found), "bit {bit}");
-                if bit / 8 < ends[4] {
-                    assert_eq!(found.len(), 4, "only the last batch may be treated as torn: bit {bit}");
-                    truncated += 1;
-                } else {
-                    assert_eq!(found.len(), 5, "bit {bit}");
-                }
+        let Ok(found) = decode_segment_entries(&bytes) else {
+            continue;
+        };
+
+        assert!(
+            bit / 8 >= ends[3],
+            "only the last batch may be treated as torn: bit {bit}"
+        );
+        let kept = if bit / 8 < ends[4] { 4 } else { 5 };
+        assert_eq!(found, written[..kept], "bit {bit}");
+    }
+}
+
+#[test]
+fn each_damaged_byte_of_an_idle_log_is_harmless_or_refused_with_a_remedy() {
+    let scratch = TempDataDir::new();
+    let mut end = 0;
+    scratch.with_disk(|disk| {
+        persist(disk, entries(1..=1, 1));
+        disk.persist(&wal_write_batch(entries(2..=3, 1), Some(hard_state(1, 1, 1))))
+            .unwrap();
+        disk.confirm_if_idle(wal::CONFIRMATION_DELAY_MS).unwrap();
+        end = SEGMENT_HEADER_BYTES + usize::try_from(disk.metrics().bytes_written()).unwrap();
+    });
+    let intact = fs::read(scratch.segment_path(1)).unwrap();
+
+    let mut random = fastrand::Rng::with_seed(1);
+    for offset in SEGMENT_HEADER_BYTES..end + HEADER_BYTES {
+        let mut bytes = intact.clone();
+        bytes[offset] ^= random.u8(1..);
+        fs::write(scratch.segment_path(1), bytes).unwrap();
+
+        match scratch.try_open() {
+            Ok(opened) => assert_eq!(opened.recovered.entries, entries(1..=3, 1), "offset {offset}"),
+            Err(error) => {
+                let message = crate::error::NodeError::from(error).to_string();
+                assert!(message.contains("restore a backup"), "offset {offset}: {message}");
             }
-            Err(_) => rejected += 1,
         }
     }
-    assert_eq!(truncated, (ends[4] - ends[3]) * 8);
-    assert_eq!(rejected, ends[3] * 8);
 }
 
 #[test]
@@ -281,8 +309,10 @@ fn random_bytes_yield_no_entries() {
         assert!(found.is_err() || found.unwrap().is_empty(), "seed {seed}");
         if seed % 100 == 1 {
             fs::write(scratch.segment_path(1), &bytes).unwrap();
-            let recovered = scratch.recover_state();
-            assert!(recovered.entries.is_empty() && recovered.hard_state == HardState::default());
+            match scratch.try_open().map(|opened| opened.recovered) {
+                Ok(recovered) => assert!(recovered.entries.is_empty() && recovered.hard_state == HardState::default()),
+                Err(error) => assert!(matches!(error, DiskError::Corrupt { .. }), "seed {seed}: {error}"),
+            }
         }
     }
 }
