@@ -31,7 +31,7 @@ use crate::config::ClientLimits;
 use crate::disk::{Disk, FreeSpace, NewMember, OpenedDisk};
 use crate::effects::Effects;
 use crate::error::NodeError;
-use crate::forwarded_writes::ForwardedWrites;
+use crate::forwarded_writes::{ForwardedWrites, is_refusal};
 use crate::handle::{Handle, MAX_QUEUED_REQUESTS};
 use crate::peers::{Cluster, Peers, Timeouts};
 use crate::pending_writes::PendingWrites;
@@ -39,7 +39,7 @@ use crate::published::PublishedState;
 use crate::requests::{Request, SharedNodeState, StateSnapshot, stage, value_bytes};
 use crate::tls::Tls;
 use crate::v3_shared::ServingState;
-use berth_replica::{Input, Limits, Member, MessageType, Millis, Replica, RequestId, Role};
+use berth_replica::{Input, Limits, Member, MessageType, Millis, Replica, RequestId};
 use berth_store::Command;
 use disk_space::Reclaimer;
 use group_commit::{GroupCommit, MAX_CLIENTS, MAX_POLLS, MAX_WAIT, POLL_INTERVAL};
@@ -308,6 +308,12 @@ impl EventLoop {
             }
             self.step();
         }
+
+        // Other voters would keep counting, but a sole one continues from the time in its log.
+        if self.replica.status().sole_voter {
+            self.replica.queue(Input::RecordTime, self.clock.now());
+            self.step();
+        }
     }
 
     /// Closes the data directory. The request channel is dropped first, because the snapshot thread may be
@@ -457,14 +463,10 @@ impl EventLoop {
         };
 
         if message.get_msg_type() == MessageType::MsgPropose {
-            let has_space = self.free_space.accepts_maintenance_writes() || self.expects_disk_space(now);
-            if has_space || self.replica.status().role != Role::Leader {
-                self.forwarded_writes.add(message, now);
-            } else {
-                // Drop the forwarded write: the remaining WAL space is reserved for writes that were
-                // already accepted.
-                tracing::debug!(from = message.from, "a forwarded write was dropped: the disk is full");
-            }
+            self.forwarded_writes.add(message, now);
+        } else if is_refusal(&message) {
+            let entries = message.entries;
+            self.replica.queue(Input::Refused { entries }, now);
         } else if self.lacks_wal_space_for(&message) || !self.claim_wal_space(&message) {
             tracing::debug!(from = message.from, "entries were dropped: the disk is full");
         } else {
@@ -603,6 +605,7 @@ impl EventLoop {
             self.replica.queue(Input::Persisted { number }, now);
         }
 
+        self.admit_forwarded_writes(now);
         let status = self.replica.status();
         let max_bytes = self.max_forwarded_bytes(now);
         for input in self
@@ -633,6 +636,9 @@ impl EventLoop {
             self.replica.queue(input, now);
         }
 
+        if is_tick {
+            self.effects.confirm_idle_log(now);
+        }
         self.reclaim_disk_space(is_tick, now);
         if std::mem::take(&mut self.effects.membership_changed) {
             self.effects.peers.sync_membership(self.replica.membership());

@@ -3,9 +3,11 @@
 //!
 //! Without this buffer, Raft would drop these proposals and their clients would time out. No leader has seen
 //! them and the transport never duplicates messages, so none is applied twice.
+//!
+//! A leader whose disk is full also holds back the proposals that its log has no space for, and then refuses them.
 
 use crate::peers::Peers;
-use berth_replica::{Input, Message, Millis, Role, Status};
+use berth_replica::{Entry, Input, Message, MessageType, Millis, Role, Status};
 use std::collections::VecDeque;
 
 /// Maximum buffered proposals. Further ones are dropped, and their clients time out.
@@ -14,9 +16,16 @@ const MAX_BUFFERED_PROPOSALS: usize = 1_024;
 const MAX_BUFFERED_BYTES: usize = 64 << 20;
 /// A leadership transfer is abandoned after this long.
 const TRANSFER_TIMEOUT_MS: Millis = 2_000;
+/// A held proposal is refused this long before its client would time out without knowing the outcome.
+const REFUSAL_MARGIN_MS: Millis = 1_000;
+
+/// The type of the message that refuses proposals. Raft never sends it, so a member that knows no refusals drops it.
+const REFUSAL_TYPE: MessageType = MessageType::MsgUnreachable;
 
 pub(crate) struct ForwardedWrites {
     buffered: VecDeque<(Millis, Message)>,
+    /// The proposals that wait for disk space, oldest first. They are apart, so that they cannot crowd out renewals.
+    held: VecDeque<(Millis, Message)>,
     /// How long a forwarded proposal stays buffered. After that, its client has timed out anyway.
     timeout: Millis,
     /// Deadline of the leadership transfer in progress, if any.
@@ -28,6 +37,7 @@ impl ForwardedWrites {
     pub(crate) fn new(timeout: Millis) -> ForwardedWrites {
         ForwardedWrites {
             buffered: VecDeque::new(),
+            held: VecDeque::new(),
             timeout,
             transfer_deadline: None,
         }
@@ -42,6 +52,49 @@ impl ForwardedWrites {
         } else {
             tracing::debug!(from = forward.from, "a forwarded write was dropped");
         }
+    }
+
+    /// Holds back the buffered entries that are not admitted, until [`Self::release_held`] or [`Self::take_refused`].
+    pub(crate) fn hold_unless(&mut self, is_admitted: impl Fn(&Entry) -> bool) {
+        for (deadline, mut forward) in std::mem::take(&mut self.buffered) {
+            let (admitted, others): (Vec<Entry>, Vec<Entry>) =
+                std::mem::take(&mut forward.entries).into_iter().partition(&is_admitted);
+
+            for (queue, entries) in [(&mut self.buffered, admitted), (&mut self.held, others)] {
+                if !entries.is_empty() {
+                    queue.push_back((
+                        deadline,
+                        Message {
+                            entries,
+                            ..forward.clone()
+                        },
+                    ));
+                }
+            }
+        }
+    }
+
+    /// Lets the held proposals go to the leader, ahead of those that came later.
+    pub(crate) fn release_held(&mut self) {
+        while let Some(held) = self.held.pop_back() {
+            self.buffered.push_front(held);
+        }
+    }
+
+    /// Takes the held proposals that must be refused: all if waiting `is_hopeless`, or else those that have waited for
+    /// too long, and the oldest beyond the buffer's limits.
+    pub(crate) fn take_refused(&mut self, is_hopeless: bool, now: Millis) -> Vec<Message> {
+        let mut bytes: usize = self.held.iter().map(|(_, held)| payload_bytes(held)).sum();
+        let mut refused = Vec::new();
+        while let Some((deadline, oldest)) = self.held.front() {
+            let is_over_limit = self.held.len() > MAX_BUFFERED_PROPOSALS || bytes > MAX_BUFFERED_BYTES;
+            if !(is_hopeless || is_over_limit || now + REFUSAL_MARGIN_MS >= *deadline) {
+                break;
+            }
+            bytes -= payload_bytes(oldest);
+            refused.extend(self.held.pop_front().map(|(_, forward)| forward));
+        }
+        refused
     }
 
     /// Records the start of a leadership transfer.
@@ -96,6 +149,28 @@ impl ForwardedWrites {
     }
 }
 
+/// The message with which the leader refuses `forward`. It names the proposals, without their data.
+pub(crate) fn refusal_of(forward: &Message, leader: &Status) -> Message {
+    let without_data = |entry: &Entry| Entry {
+        context: entry.context.clone(),
+        ..Entry::default()
+    };
+    let mut refusal = Message {
+        from: leader.id,
+        to: forward.from,
+        term: leader.term,
+        entries: forward.entries.iter().map(without_data).collect(),
+        ..Message::default()
+    };
+    refusal.set_msg_type(REFUSAL_TYPE);
+    refusal
+}
+
+/// Whether a peer's message comes from [`refusal_of`].
+pub(crate) fn is_refusal(message: &Message) -> bool {
+    message.get_msg_type() == REFUSAL_TYPE
+}
+
 /// The total size of a message's entry payloads.
 fn payload_bytes(message: &Message) -> usize {
     message.entries.iter().map(|entry| entry.data.len()).sum()
@@ -116,6 +191,47 @@ mod tests {
             entries,
             ..Message::default()
         }
+    }
+
+    fn sizes<'a>(messages: impl IntoIterator<Item = &'a Message>) -> Vec<usize> {
+        let entries = messages.into_iter().flat_map(|message| &message.entries);
+        entries.map(|entry| entry.data.len()).collect()
+    }
+
+    #[test]
+    fn writes_without_space_wait_apart_from_renewals_until_they_are_released_or_refused() {
+        const RENEWAL: usize = 1;
+        const WRITE: usize = 2;
+        for (case, is_hopeless, now, refused, routed) in [
+            ("space comes in time", false, 5_999, &[][..], &[WRITE, RENEWAL][..]),
+            ("space comes too late", false, 6_000, &[WRITE], &[RENEWAL]),
+            ("no space will come", true, 0, &[WRITE], &[RENEWAL]),
+        ] {
+            let mut both = forwarded_proposal(RENEWAL);
+            both.entries.extend(forwarded_proposal(WRITE).entries);
+            let mut writes = ForwardedWrites::new(7_000);
+            writes.add(both, 0);
+            let buffered = |writes: &ForwardedWrites| sizes(writes.buffered.iter().map(|(_, message)| message));
+
+            writes.hold_unless(|entry| entry.data.len() == RENEWAL);
+            assert_eq!(buffered(&writes), [RENEWAL], "{case}");
+            assert_eq!(sizes(&writes.take_refused(is_hopeless, now)), refused, "{case}");
+
+            writes.release_held();
+            assert_eq!(buffered(&writes), routed, "{case}");
+        }
+    }
+
+    #[test]
+    fn held_writes_beyond_the_limit_are_refused() {
+        let mut writes = ForwardedWrites::new(7_000);
+        let mut refused = 0;
+        for _ in 0..MAX_BUFFERED_PROPOSALS + 5 {
+            writes.add(forwarded_proposal(1), 0);
+            writes.hold_unless(|_| false);
+            refused += writes.take_refused(false, 0).len();
+        }
+        assert_eq!((writes.held.len(), refused), (MAX_BUFFERED_PROPOSALS, 5));
     }
 
     #[test]

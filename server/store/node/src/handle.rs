@@ -24,7 +24,7 @@ pub(crate) const MAX_QUEUED_REQUESTS: usize = 4_096;
 /// Retry interval while a request waits for queue capacity or for a snapshot to finish.
 const RETRY_INTERVAL: Duration = Duration::from_millis(5);
 
-/// Why a request was rejected before it reached the event loop. The request had no effect.
+/// Why a request was rejected before it reached the log. The request had no effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum AdmissionError {
     /// This member's data is stale: it was restored from a backup, while its original cluster is still
@@ -104,7 +104,7 @@ impl Handle {
 
     /// Whether disk space permits this write. A follower with a full disk still forwards writes to a leader
     /// that has space. If the leader is full too, only renewals and deletes are accepted, as long as they
-    /// fit.
+    /// fit. The leader decides again about what is forwarded ([`crate::forwarded_writes`]).
     fn accepts_write(&self, kind: &Kind) -> bool {
         if self.free_space.is_available() {
             return true;

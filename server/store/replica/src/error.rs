@@ -48,6 +48,9 @@ pub enum ReplyError {
     /// not applied.
     #[error("proposal dropped")]
     Dropped,
+    /// The leader's disk has no space for this forwarded write; definitely not applied.
+    #[error("the leader's disk is full")]
+    DiskFull,
     /// Another leader's entry overwrote the proposal; definitely not applied.
     #[error("leader changed before the write was committed")]
     Superseded,

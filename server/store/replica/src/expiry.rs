@@ -5,8 +5,17 @@
 //! a lease by the election's duration, and nothing can shorten a lease. The clock is paused while renewals
 //! are impossible, and skips a stall of the leader that is as long as an election timeout. After any stall, the
 //! renewals that have queued up go first.
+//!
+//! Only log entries carry cluster time across a restart. So while a key has a TTL, a quiet leader writes some.
 
 use crate::input::Millis;
+
+/// A quiet leader records cluster time this many times until the next deadline, within the limits below. A crash gives
+/// every key at most one such interval back.
+const RECORDS_PER_TTL: u64 = 10;
+/// Keys that are renewed every few seconds cause no further writes.
+const MIN_RECORD_INTERVAL_MS: Millis = 5_000;
+const MAX_RECORD_INTERVAL_MS: Millis = 60_000;
 
 /// Measures how long a follower has kept hearing from a leader since the last applied command. Counts Raft
 /// ticks rather than time, because a follower's clock may jump.
@@ -45,8 +54,10 @@ pub(crate) struct ClusterClock {
     anchor: Option<(u64, Millis)>,
     /// The local time at which the clock was paused.
     paused_at: Option<Millis>,
-    /// Whether a command that expires overdue keys has been proposed but not yet applied.
+    /// Whether a command that records the time and expires overdue keys has been proposed but not yet applied.
     proposed: bool,
+    /// Whether to record the time without waiting for the interval.
+    pub(crate) is_record_requested: bool,
     /// After a stall, the local time until which no key expires.
     grace_until: Option<Millis>,
     /// Whether that grace is holding back an expiry that is due.
@@ -122,12 +133,25 @@ impl ClusterClock {
         self.paused_at.is_none() && deadline.is_some_and(|deadline| deadline < self.now(replicated, now))
     }
 
-    /// Returns the cluster time to propose for expiring keys, and records that this proposal is in flight.
-    /// `None` if no key is past its deadline, such a proposal is already in flight, or a grace lasts.
+    /// Whether a restart would give a key with this deadline too much time back.
+    fn needs_record(&mut self, deadline: Option<u64>, replicated: u64, now: Millis) -> bool {
+        let is_requested = std::mem::take(&mut self.is_record_requested);
+        let Some(deadline) = deadline.filter(|_| self.paused_at.is_none()) else {
+            return false;
+        };
+
+        let interval = deadline.saturating_sub(replicated) / RECORDS_PER_TTL;
+        let interval = interval.clamp(MIN_RECORD_INTERVAL_MS, MAX_RECORD_INTERVAL_MS);
+        is_requested || self.now(replicated, now) >= replicated.saturating_add(interval)
+    }
+
+    /// Returns the cluster time to propose, and notes that this proposal is in flight. `None` if no key is past its
+    /// deadline and the time needs no record, if such a proposal is already in flight, or if a grace lasts.
     pub(crate) fn start_expiry(&mut self, deadline: Option<u64>, replicated: u64, now: Millis) -> Option<u64> {
-        let is_due = self.is_past(deadline, replicated, now) && !self.proposed;
-        self.is_expiry_deferred = is_due && self.grace_until.is_some_and(|until| now < until);
-        if !is_due || self.is_expiry_deferred {
+        let is_past = self.is_past(deadline, replicated, now);
+        self.is_expiry_deferred = is_past && !self.proposed && self.grace_until.is_some_and(|until| now < until);
+        let is_due = is_past || self.needs_record(deadline, replicated, now);
+        if !is_due || self.proposed || self.is_expiry_deferred {
             return None;
         }
 
@@ -154,6 +178,43 @@ mod tests {
         assert_eq!(clock.start_expiry(Some(500), 0, 1_000), None);
         clock.grant_grace(2_200);
         assert_eq!(clock.start_expiry(Some(500), 0, 2_000), Some(2_000));
+    }
+
+    #[test]
+    fn a_quiet_leader_records_the_time_while_a_key_has_a_ttl() {
+        const DAY_MS: u64 = 86_400_000;
+        for (case, deadline, first_record) in [
+            ("no TTL", None, None),
+            ("a short TTL", Some(30_000), Some(5_000)),
+            ("a longer one", Some(100_000), Some(10_000)),
+            ("a day", Some(DAY_MS), Some(60_000)),
+        ] {
+            let mut clock = ClusterClock::default();
+            let mut ticks = (0..100_000).step_by(100);
+            assert_eq!(
+                ticks.find_map(|now| clock.start_expiry(deadline, 0, now)),
+                first_record,
+                "{case}"
+            );
+        }
+    }
+
+    #[test]
+    fn a_requested_record_respects_a_pause_and_a_grace() {
+        type Prepare = fn(&mut ClusterClock);
+        let cases: [(&str, u64, Prepare, Option<u64>); 3] = [
+            ("running", 9_000, |_| {}, Some(1_000)),
+            ("paused", 9_000, |clock| clock.set_paused(true, 500), None),
+            ("overdue in a grace", 500, |clock| clock.grant_grace(1_200), None),
+        ];
+        for (case, deadline, prepare, recorded) in cases {
+            let mut clock = ClusterClock::default();
+            clock.now(0, 0);
+            prepare(&mut clock);
+
+            clock.is_record_requested = true;
+            assert_eq!(clock.start_expiry(Some(deadline), 0, 1_000), recorded, "{case}");
+        }
     }
 
     #[test]

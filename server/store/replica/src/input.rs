@@ -95,6 +95,13 @@ pub enum Input {
         /// The entries to propose again, from a `MsgPropose` that could not be sent to the leader.
         entries: Vec<Entry>,
     },
+    /// Forwarded proposals that the leader has refused, because its disk is full. Only their `context` is read.
+    Refused {
+        /// The entries, from a `MsgPropose`, that no leader has appended or ever will.
+        entries: Vec<Entry>,
+    },
+    /// Has a leader write its cluster time to the log if a key has a TTL, so that a restart does not extend that.
+    RecordTime,
     /// The `Persist` with this number and all earlier ones are on disk (synced, if requested).
     Persisted {
         /// Sequence number of the completed WAL write ([`crate::Persist::number`]).

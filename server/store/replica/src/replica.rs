@@ -131,6 +131,7 @@ impl Replica {
 
             Input::Propose { id, command } => self.propose(id, command),
             Input::Repropose { entries } => self.repropose(entries),
+            Input::Refused { entries } => self.fail_refused(&entries),
             Input::ChangeMembers { id, change } => self.change_members(id, change),
             Input::TransferLeader { to } => self.consensus.transfer_leadership(to),
             Input::Removed { by } => self.on_removed(by),
@@ -173,6 +174,7 @@ impl Replica {
                 self.clock.set_paused(!possible, self.now);
                 self.ticks_with_leader = TicksWithLeader::default();
             }
+            Input::RecordTime => self.clock.is_record_requested = true,
             Input::SnapshotSent { to, index, delivered } => {
                 self.consensus.report_snapshot(to, index, delivered);
             }
@@ -364,7 +366,7 @@ impl Replica {
         Ok(())
     }
 
-    /// On the leader, proposes a command that removes expired v2 keys, if there are any. Returns true if it did.
+    /// On the leader, proposes a command that records cluster time and expires v2 keys, if one is due. Returns true if so.
     fn propose_expiry(&mut self) -> bool {
         if self.leader_term.is_none() {
             return false;

@@ -459,3 +459,35 @@ fn leader_stall_does_not_expire_a_lease() {
     cluster.true_ms += HOUR_MS;
     assert_eq!(cluster.ticks_until_lease_expires(leader), LEASE_TTL_TICKS);
 }
+
+#[test]
+fn a_quiet_cluster_keeps_most_of_the_elapsed_time_in_its_log() {
+    let mut cluster = Cluster::new(1, |id| id << 30);
+    let leader = cluster.await_leader();
+    cluster.put(leader, "/k", 100);
+    let (written_at, before) = (cluster.true_ms, cluster.machines[&leader].replica.status().last);
+    let index = cluster.machines[&leader].replica.store().index();
+
+    for _ in 0..999 {
+        cluster.tick();
+        let left = 100_000 - (cluster.true_ms - written_at);
+        for machine in cluster.machines.values() {
+            // A restart continues from this time.
+            let store = machine.replica.store();
+            let left_after_restart = store.next_deadline().expect("the key exists") - store.cluster_ms();
+            assert!(
+                (left..=left + 10_000).contains(&left_after_restart),
+                "{left_after_restart} of {left} ms"
+            );
+            assert_eq!(store.index(), index, "clients see no change");
+        }
+    }
+    let entries = cluster.machines[&leader].replica.status().last - before;
+    assert!(entries <= 20, "{entries} entries");
+
+    // Without a TTL, the log stays idle.
+    (0..10).for_each(|_| cluster.tick());
+    let after_expiry = cluster.machines[&leader].replica.status().last;
+    (0..1_000).for_each(|_| cluster.tick());
+    assert_eq!(cluster.machines[&leader].replica.status().last, after_expiry);
+}

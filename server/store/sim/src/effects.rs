@@ -343,6 +343,7 @@ impl World {
             ReplyError::NoLeader => "no leader",
             ReplyError::Overloaded => "overloaded",
             ReplyError::Dropped => "dropped",
+            ReplyError::DiskFull => "refused by a full disk",
             ReplyError::Superseded => "superseded",
             ReplyError::TimedOut => "timed out",
             ReplyError::Unknown => "unknown",

@@ -378,6 +378,7 @@ pub(crate) fn outcome_from_error(error: &ReplyError, now_us: u64) -> RequestOutc
         ReplyError::NoLeader
         | ReplyError::Overloaded
         | ReplyError::Dropped
+        | ReplyError::DiskFull
         | ReplyError::Superseded
         | ReplyError::TooLarge => RequestOutcome::Rejected,
         ReplyError::TimedOut | ReplyError::Unknown => RequestOutcome::Unknown,

@@ -164,9 +164,11 @@ fn reply_error_status(error: &ReplyError) -> StatusCode {
         ReplyError::Store(refused) => status_for_error_code(refused.code),
         ReplyError::TimedOut | ReplyError::Unknown => StatusCode::INTERNAL_SERVER_ERROR,
         ReplyError::TooLarge => StatusCode::PAYLOAD_TOO_LARGE,
-        ReplyError::NoLeader | ReplyError::Overloaded | ReplyError::Dropped | ReplyError::Superseded => {
-            StatusCode::SERVICE_UNAVAILABLE
-        }
+        ReplyError::NoLeader
+        | ReplyError::Overloaded
+        | ReplyError::Dropped
+        | ReplyError::DiskFull
+        | ReplyError::Superseded => StatusCode::SERVICE_UNAVAILABLE,
     }
 }
 

@@ -2,7 +2,8 @@
 
 use crate::disk::{DiskUsage, ReclaimStep, SNAPSHOT_SPACE_STEP_BYTES};
 use crate::event_loop::EventLoop;
-use berth_replica::{Input, Message, MessageType, Millis};
+use crate::forwarded_writes::refusal_of;
+use berth_replica::{Entry, Input, Message, MessageType, Millis, Role};
 use std::sync::atomic::Ordering;
 use std::sync::mpsc::{Receiver, TryRecvError};
 
@@ -134,6 +135,29 @@ impl EventLoop {
     pub(super) fn expects_disk_space(&self, now: Millis) -> bool {
         let blocked_since = self.reclaimer.blocked_since.unwrap_or(now);
         self.free_space.is_reclaiming() && now < blocked_since + LEADER_GRACE_MS
+    }
+
+    /// Keeps forwarded writes out of the reserve of a leader's log, unless its own clients' could use that too. They
+    /// wait while space or another leader may come, and are refused then.
+    pub(super) fn admit_forwarded_writes(&mut self, now: Millis) {
+        if self.free_space.is_available() || self.replica.status().role != Role::Leader {
+            return self.forwarded_writes.release_held();
+        }
+
+        let has_reserve = self.free_space.accepts_maintenance_writes();
+        let is_admitted = |entry: &Entry| has_reserve && self.replica.is_allowed_on_full_disk(entry);
+        self.forwarded_writes.hold_unless(is_admitted);
+
+        let is_hopeless = self.free_space.is_exhausted() && self.leads_with_full_disk;
+        let status = self.replica.status();
+        for forward in self.forwarded_writes.take_refused(is_hopeless, now) {
+            if forward.from == status.id {
+                let entries = forward.entries;
+                self.replica.queue(Input::Refused { entries }, now);
+            } else {
+                self.effects.peers.send(refusal_of(&forward, &status));
+            }
+        }
     }
 
     /// How many bytes of forwarded writes a leader takes in this step.

@@ -4,7 +4,7 @@ use super::{AdmissionError, Handle, MAX_QUEUED_REQUESTS, RETRY_INTERVAL};
 use crate::budget::{ConnectionClass, MEMORY_WAIT_TIMEOUT, Permit, Pool};
 use crate::metrics::Metrics;
 use crate::requests::{PendingReply, Request};
-use berth_replica::Reply;
+use berth_replica::{Reply, ReplyError};
 use berth_store::{Kind, MAX_HISTORY_EVENTS};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -52,7 +52,14 @@ impl Handle {
             },
             1,
         );
-        sent?.await.map_err(|_| AdmissionError::Stopped)
+
+        let reply = sent?.await.map_err(|_| AdmissionError::Stopped)?;
+        if matches!(reply.outcome, Err(ReplyError::DiskFull)) {
+            // The client gets the same error as from the leader itself.
+            Metrics::add(&metrics.refused_writes, 1);
+            return Err(AdmissionError::DiskFull);
+        }
+        Ok(reply)
     }
 
     async fn submit(&self, kind: Kind, permits: [Permit; 2]) -> Result<oneshot::Receiver<Reply>, AdmissionError> {

@@ -88,6 +88,7 @@ impl From<ReplyError> for RpcFailure {
             ReplyError::Overloaded => Error::TooManyRequests,
             ReplyError::Dropped => Error::LeaderChanged,
             ReplyError::Superseded | ReplyError::Unknown => Error::TimeoutDueToLeaderFail,
+            ReplyError::DiskFull => Error::NoSpace,
             ReplyError::TooLarge => Error::RequestTooLarge,
             // `ReplyError::Store` never occurs for v3 commands, which report failures in their own result.
             ReplyError::TimedOut | ReplyError::Store(_) => Error::Timeout,

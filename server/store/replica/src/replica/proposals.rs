@@ -72,6 +72,20 @@ impl Replica {
         }
     }
 
+    /// Whether a forwarded proposal may use the space that a full disk has left for renewals and deletes.
+    pub fn is_allowed_on_full_disk(&self, entry: &Entry) -> bool {
+        entry::decode(entry).is_ok_and(|(_, command)| self.store.view().is_allowed_on_full_disk(&command.kind))
+    }
+
+    pub(super) fn fail_refused(&mut self, entries: &[Entry]) {
+        for entry in entries {
+            let sequence = self.own_proposal_sequence(entry);
+            if let Some(id) = sequence.and_then(|sequence| self.pending.remove(sequence)) {
+                self.reply_to_proposal(id, Err(ReplyError::DiskFull));
+            }
+        }
+    }
+
     /// Stamps the command with the current cluster time on the leader, or with 0 on other members.
     pub(super) fn with_cluster_time(&mut self, mut command: Command) -> Command {
         self.sync_leadership();
