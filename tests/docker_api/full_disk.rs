@@ -152,9 +152,7 @@ fn named_images_are_removed_from_a_full_disk() {
 
 /// Fills the disk until only `mebibytes` MiB are free.
 fn fill_disk_leaving(disk: &Path, mebibytes: u64) -> std::path::PathBuf {
-    let mut command = Command::new("df");
-    let free = run(command.args(["--output=avail", "-B1M"]).arg(disk), TIMEOUT);
-    let free: u64 = free.ok().lines().last().unwrap().trim().parse().unwrap();
+    let free = free_mebibytes(disk);
     let path = disk.join("fill");
     let mut command = Command::new("fallocate");
     command.arg("-l").arg(format!("{}M", free - mebibytes)).arg(&path);
@@ -199,5 +197,65 @@ fn downloaded_layer_is_kept_when_disk_is_too_full_to_unpack() {
     assert_eq!(full_downloads(), 1);
     docker.ok(&["rmi", &name]);
     drop(registry);
+    small.finish();
+}
+
+fn free_mebibytes(disk: &Path) -> u64 {
+    let mut command = Command::new("df");
+    let free = run(command.args(["--output=avail", "-B1M"]).arg(disk), TIMEOUT);
+    free.ok().lines().last().unwrap().trim().parse().unwrap()
+}
+
+#[test]
+fn logs_give_way_to_a_full_disk_and_keep_their_last_lines() {
+    let mut small = SmallDiskEngine::new(DISK_SIZE_MIB);
+    let (docker, disk) = (small.docker.clone(), small.scratch.join("engine"));
+    let print = |mebibytes: u32| format!("yes {} | head -c {mebibytes}m; echo; echo last", "x".repeat(4000));
+    let last_line = |name: &str| docker.ok(&["logs", "--tail", "1", name]);
+
+    // Nothing goes while there is space.
+    docker.ok(&["run", "-d", "--name", "stopped", "app", "sh", "-c", &print(20)]);
+    docker.ok(&["wait", "stopped"]);
+    docker.ok(&["run", "--name", "crashed", "app", "echo", "the reason"]);
+    assert!(docker.ok(&["logs", "stopped"]).len() > 20 << 20);
+
+    // Without the daemon, the keeper stops a log at half of the reserve, which is a quarter of this disk.
+    let flags = small.scratch.join("flags");
+    std::fs::create_dir(&flags).unwrap();
+    let script = format!(
+        "until [ -e /flags/go ]; do sleep 0.1; done; {}; touch /flags/done; sleep 1000",
+        print(350)
+    );
+    let bind = format!("{}:/flags", flags.display());
+    let options = ["run", "-d", "--name", "loud", "--log-opt", "max-size=-1", "-v", &bind];
+    docker.ok(&[&options[..], &["app", "sh", "-c", &script]].concat());
+    let fill_file = fill_disk_leaving(&disk, 300);
+    small.engine.kill();
+    File::create(flags.join("go")).unwrap();
+    until("the output to end", TIMEOUT, || {
+        flags.join("done").exists().then_some(())
+    });
+    assert!(free_mebibytes(&disk) > 100);
+
+    // The daemon frees the whole reserve, from the largest log.
+    small.engine.restart();
+    until("the reserve", TIMEOUT, || (free_mebibytes(&disk) > 230).then_some(()));
+    assert_eq!(last_line("loud"), "last");
+    assert!(docker.ok(&["logs", "stopped"]).len() > 20 << 20);
+
+    // Other data takes all lines but the last.
+    std::fs::remove_file(&fill_file).unwrap();
+    fill_disk_leaving(&disk, 50);
+    let logs = until("the stopped container's log to give way", TIMEOUT, || {
+        Some(docker.run(&["logs", "stopped"])).filter(|logs| logs.stdout.len() < 1 << 20)
+    });
+    assert!(logs.stderr.contains("the disk was nearly full"), "{}", logs.stderr);
+    assert_eq!(
+        ["stopped", "loud", "crashed"].map(last_line),
+        ["last", "last", "the reason"]
+    );
+
+    std::fs::remove_file(fill_file).unwrap();
+    docker.ok(&["rm", "-f", "stopped", "loud", "crashed"]);
     small.finish();
 }

@@ -80,5 +80,5 @@ pub struct KeptLine {
 #[must_use]
 pub fn rotation_notice(begins: i64) -> String {
     let time = clock::render_zulu(begins, false);
-    format!("the lines before {time} are gone, since the log has reached its size limit")
+    format!("the lines before {time} are gone, since the log has reached its size limit or the disk was nearly full")
 }

@@ -74,7 +74,10 @@ pub use launch::{
     AdoptedContainer, AttachStreams, AttachedSocket, ContainerExit, HostConfig, KeeperEvent, Launcher,
     NetworkRepairState, StartedProcess,
 };
-pub use log::{count_lines, count_newlines as line_ends, lines_in_earlier_files};
+pub use log::{
+    OldLines, count_lines, count_newlines as line_ends, disk_space_of, free_old_lines, freed_until,
+    lines_in_earlier_files, log_reserve,
+};
 pub use mount_table::{Medium, Mount, MountTable};
 pub use netlink::{BridgeConfig, NetworkError};
 pub use nft::{ClusterRules, NetworkConfig};

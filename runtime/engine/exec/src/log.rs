@@ -1,13 +1,17 @@
 //! The json-file log: output as one JSON object for each line.
 
 mod count;
+mod space;
 
+use std::ffi::OsString;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use berth_wire::clock::date_from_unix_days;
 
 pub(crate) use count::LineCount;
 pub use count::{count_lines, count_newlines, lines_in_earlier_files};
+pub use space::{OldLines, disk_space_of, free_old_lines, freed_until, log_reserve};
 
 /// Longer lines are split into chunks of at most this many bytes, as in Docker.
 const MAX_LINE_BYTES: usize = 16 * 1024;
@@ -41,6 +45,13 @@ impl Stream {
             Self::Stderr => 2,
         }
     }
+}
+
+/// The path of a log's rotated file. The newest has the number 1.
+pub(crate) fn rotated_path(path: &Path, number: u32) -> PathBuf {
+    let mut name = OsString::from(path);
+    name.push(format!(".{number}"));
+    PathBuf::from(name)
 }
 
 /// Builds the Docker multiplexing header for attached clients.

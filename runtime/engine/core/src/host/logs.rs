@@ -5,6 +5,7 @@ mod disk_budget;
 mod files;
 mod forward;
 mod kept;
+mod reserve;
 mod target;
 mod watcher;
 
@@ -23,6 +24,7 @@ pub(crate) use files::rotated_until;
 use files::{LogFiles, LogPosition, ReadOutcome, ReadStart};
 pub(crate) use forward::forward_log;
 pub use kept::KeptLogs;
+pub(crate) use reserve::{ContainerLog, restore_reserve};
 pub(crate) use target::LogTarget;
 use watcher::LogWatcher;
 pub(super) use watcher::register_with_tokio;
@@ -215,6 +217,8 @@ struct LogReader {
     /// The current record exceeds the size limit and is being skipped.
     skipping: bool,
     past_until: bool,
+    /// Freed lines have been reported, and nothing has been read since. They can span several files.
+    is_after_freed_lines: bool,
 }
 
 impl LogReader {
@@ -227,6 +231,7 @@ impl LogReader {
             pending: Vec::new(),
             skipping: false,
             past_until: false,
+            is_after_freed_lines: false,
         }))
     }
 
@@ -251,7 +256,13 @@ impl LogReader {
                 self.skipping = false;
                 return Ok(Some(self.missing_lines_notice(missing)));
             }
+            ReadOutcome::Freed(time) => {
+                self.pending.clear();
+                self.skipping = false;
+                return Ok(Some(self.freed_lines_notice(time)));
+            }
         };
+        self.is_after_freed_lines = false;
         self.pending.truncate(partial_len + count);
 
         let pending = std::mem::take(&mut self.pending);
@@ -287,6 +298,20 @@ impl LogReader {
             let are = if lines == 1 { "line is" } else { "lines are" };
             let text = format!("berth: {lines} {are} missing here: the log removed them before they were read\n");
             self.encode_line(Stream::Stderr, clock::now(), &text, &mut out);
+        }
+        Batch {
+            frames: out.into(),
+            position: None,
+        }
+    }
+
+    /// A notice that lines up to `time` were freed, unless the client has not asked for those.
+    fn freed_lines_notice(&mut self, time: i64) -> Batch {
+        let mut out = Vec::new();
+        if !self.is_after_freed_lines && self.options.since.is_none_or(|since| since <= time) {
+            let text = "berth: lines are missing here: the log removed them because the disk was nearly full\n";
+            self.encode_line(Stream::Stderr, time, text, &mut out);
+            self.is_after_freed_lines = true;
         }
         Batch {
             frames: out.into(),

@@ -131,6 +131,7 @@ impl Engine {
         berth_futures::spawn(force_remove_containers(handle.clone(), prepared.to_remove));
         berth_futures::spawn(boot::start_all(handle.clone(), prepared.due, prepared.actions.clone()));
 
+        let logs_dir = containers_dir(&config);
         let handle = EngineHandle::new(
             handle,
             prepared.actions,
@@ -143,6 +144,7 @@ impl Engine {
         background.spawn(boxed(handle.clone().expire_copies()));
         background.spawn(boxed(handle.actions.clone().maintain_memory_kills()));
         background.spawn(boxed(Arc::clone(&handle.actions.shared.kept_logs).maintain()));
+        background.spawn(boxed(handle.clone().maintain_log_reserve(logs_dir)));
 
         Ok(Self {
             handle,
@@ -290,7 +292,7 @@ fn open_images(config: &EngineConfig, starts: &Arc<StartTracker>) -> Result<Imag
 
 fn load_apparmor_profile() {
     if let Err(error) = berth_exec::load_default_profile() {
-        tracing::warn!(%error, "containers run without an AppArmor profile");
+        tracing::warn!(%error, "containers run without an AppArmor profile, or with an older one");
     }
 }
 

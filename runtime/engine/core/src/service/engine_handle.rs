@@ -9,6 +9,7 @@ mod execs;
 mod files;
 mod images;
 mod layer_jobs;
+mod log_space;
 mod networks;
 mod ownership;
 mod pull;

@@ -12,7 +12,10 @@ use rustix::fs::OFlags;
 use rustix::io::Errno;
 
 use super::descriptors::move_to_high_fd;
-use crate::log::{LineCount, LineSplitter, Stream, count_newlines, format_rfc3339};
+use crate::log::{
+    LineCount, LineSplitter, OldLines, Stream, count_newlines, disk_space_of, format_rfc3339, free_old_lines,
+    log_reserve, rotated_path,
+};
 
 /// The permission bits of a new log.
 const LOG_FILE_MODE: u32 = 0o640;
@@ -20,6 +23,9 @@ const LOG_FILE_MODE: u32 = 0o640;
 /// How often to retry logging the notice that lines were dropped, while the container writes nothing. Each
 /// attempt can be slow on a full disk.
 const NOTICE_RETRY_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The free space is checked whenever a log has grown by this much, so that no speed of writing escapes the check.
+const SPACE_CHECK_INTERVAL_BYTES: u64 = 256 << 10;
 
 /// The current log file and its rotation state.
 #[derive(Debug)]
@@ -35,6 +41,8 @@ pub(super) struct LogFile {
     torn: bool,
     /// Dropped lines that have not yet been reported in the log.
     lost: Option<LostLines>,
+    /// Bytes appended since the free space was checked.
+    unchecked: u64,
 }
 
 /// Lines that could not be written.
@@ -64,12 +72,19 @@ impl LogFile {
             size,
             torn: last != [b'\n'],
             lost: None,
+            // The short runs of a crash loop add up.
+            unchecked: size % SPACE_CHECK_INTERVAL_BYTES,
         })
     }
 
     /// Appends complete records. If the disk is full they are dropped and the container keeps running; their
     /// count is logged as soon as possible.
     pub(super) fn append(&mut self, records: &[u8]) {
+        self.unchecked += records.len() as u64;
+        if self.unchecked >= SPACE_CHECK_INTERVAL_BYTES {
+            self.stop_growth_on_full_disk();
+        }
+
         let Some(limit) = self.limit else {
             return self.write(records);
         };
@@ -89,6 +104,16 @@ impl LogFile {
             used += u64::try_from(record.len()).unwrap_or(u64::MAX);
         }
         self.write(&records[start..]);
+    }
+
+    /// Frees the log's oldest lines for its new ones, once half of the reserve is used up. The daemon frees the
+    /// reserve in a better order, but it may be stopped, or slower than the container.
+    fn stop_growth_on_full_disk(&mut self) {
+        let grown = std::mem::take(&mut self.unchecked);
+        if disk_space_of(&self.file).is_ok_and(|disk| disk.free < log_reserve(disk.total) / 2) {
+            // The daemon meets the same error, and has a log for it.
+            let _ = free_old_lines(&OldLines::of_log(&self.path), grown);
+        }
     }
 
     /// Whether lines were dropped and a notice saying so has yet to be written to the log.
@@ -230,12 +255,6 @@ fn open(path: &Path) -> std::io::Result<File> {
     let flags = OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::NOCTTY;
     let file = options.custom_flags(flags.bits().cast_signed()).open(path)?;
     Ok(move_to_high_fd(file.into()).into())
-}
-
-fn rotated_path(path: &Path, number: u32) -> PathBuf {
-    let mut name = OsString::from(path);
-    name.push(format!(".{number}"));
-    PathBuf::from(name)
 }
 
 #[cfg(test)]

@@ -8,7 +8,7 @@ use std::io::{self, BufRead, BufReader, Read, Seek, SeekFrom};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-use berth_exec::{count_lines, line_ends, lines_in_earlier_files};
+use berth_exec::{count_lines, freed_until, line_ends, lines_in_earlier_files};
 use serde::{Deserialize, Serialize};
 
 use super::disk_budget::{DiskReservation, MIN_BYTES_PER_FILE};
@@ -28,6 +28,8 @@ pub(super) enum ReadOutcome {
     Bytes(usize),
     /// Reading continues in the next log file. Holds the number of lines lost to rotation in between.
     NextFile(u64),
+    /// Reading continues after lines that were freed for a full disk. Holds the time of the next line.
+    Freed(i64),
     /// The end of the log was reached; more may be written later.
     End,
 }
@@ -160,12 +162,34 @@ impl LogFiles {
             count = self.file.read(buffer)?;
         }
 
+        // No record has a NUL, but a hole reads as such.
+        if buffer[..count].contains(&0)
+            && let Some(outcome) = self.skip_freed_lines()?
+        {
+            return Ok(outcome);
+        }
         if count > 0 {
             self.position += count as u64;
             self.line = self.line.map(|line| line + line_ends(&buffer[..count]));
             return Ok(ReadOutcome::Bytes(count));
         }
         Ok(ReadOutcome::NextFile(self.advance()?))
+    }
+
+    /// Moves to the first whole line after the file's hole; `None` if the position is beyond that already.
+    fn skip_freed_lines(&mut self) -> io::Result<Option<ReadOutcome>> {
+        let end_of_hole = freed_until(&self.file)?;
+        if end_of_hole <= self.position {
+            return Ok(None);
+        }
+
+        let (position, time) = match find_next_full_line(&mut self.file, end_of_hole)? {
+            Some(line) => line,
+            None => (end_of_hole, modified_at(&self.file.metadata()?)),
+        };
+        self.position = self.file.seek(SeekFrom::Start(position))?;
+        self.line = None;
+        Ok(Some(ReadOutcome::Freed(time)))
     }
 
     /// The log position of the next unprocessed line, given that the last `unused` bytes read are
@@ -227,7 +251,7 @@ impl LogFiles {
             return Ok(0);
         };
         let first = lines_in_earlier_files(&file);
-        if self.line.is_none() && first.is_some() {
+        if self.line.is_none() && first.is_some() && freed_until(&self.file)? == 0 {
             let before = lines_in_earlier_files(&self.file);
             self.line = before
                 .map(|before| Ok::<_, io::Error>(before + count_lines(&self.file)?))
@@ -274,16 +298,23 @@ pub(super) fn modified_at(file: &Metadata) -> i64 {
     file.modified().map_or(i64::MAX, clock::unix_nanos)
 }
 
-/// The time at which a log begins, if rotation has deleted earlier lines.
+/// The time at which a log begins, if rotation or a full disk has deleted earlier lines.
 pub(crate) fn rotated_until(path: &Path) -> io::Result<Option<i64>> {
-    let oldest = open_newest_first(path, None)?.pop();
-    let Some(mut oldest) = oldest.filter(|file| lines_in_earlier_files(file).is_some_and(|lines| lines > 0)) else {
+    let mut files = open_newest_first(path, None)?;
+    let Some(oldest) = files.last() else {
         return Ok(None);
     };
+    if lines_in_earlier_files(oldest).unwrap_or(0) == 0 && freed_until(oldest)? == 0 {
+        return Ok(None);
+    }
+
     let modified = modified_at(&oldest.metadata()?);
-    Ok(Some(
-        find_next_full_line(&mut oldest, 0)?.map_or(modified, |(_, time)| time),
-    ))
+    for file in files.iter_mut().rev() {
+        if let Some((_, time)) = find_next_full_line(file, 0)? {
+            return Ok(Some(time));
+        }
+    }
+    Ok(Some(modified))
 }
 
 /// Index of the file that contains a position.
@@ -385,6 +416,7 @@ fn offset_before(file: &mut File, time: i64) -> io::Result<Option<u64>> {
 
 /// Offset and timestamp of the first complete line after `start`.
 fn find_next_full_line(file: &mut File, start: u64) -> io::Result<Option<(u64, i64)>> {
+    let start = start.max(freed_until(file)?);
     file.seek(SeekFrom::Start(start))?;
     let mut reader = BufReader::new(file).take(2 * MAX_RECORD_BYTES as u64);
     let mut offset = start;
@@ -408,8 +440,9 @@ fn find_tail_offset(file: &mut File, lines: u64) -> io::Result<(u64, u64)> {
     // The final newline does not start a line.
     let mut missing = lines.saturating_add(1);
     let mut block = vec![0u8; BLOCK_BYTES];
-    while end > 0 {
-        let start = end.saturating_sub(BLOCK_BYTES as u64);
+    let first = freed_until(file)?;
+    while end > first {
+        let start = end.saturating_sub(BLOCK_BYTES as u64).max(first);
         let size = usize::try_from(end - start).unwrap_or(BLOCK_BYTES);
         file.seek(SeekFrom::Start(start))?;
         file.read_exact(&mut block[..size])?;

@@ -131,10 +131,11 @@ impl KeptLogs {
     fn add(&self, log: &EndedLog<'_>, today: i64) -> io::Result<()> {
         let rotated = rotated_until(log.path)?;
         let files = open_newest_first(log.path, None)?;
-        let (mut bytes, mut last_write) = (0, log.created);
+        let (mut bytes, mut freed, mut last_write) = (0, 0, log.created);
         for file in &files {
             let metadata = file.metadata()?;
             bytes += metadata.len();
+            freed += berth_exec::freed_until(file)?;
             last_write = last_write.max(modified_at(&metadata));
         }
         if bytes == 0 && rotated.is_none() {
@@ -165,11 +166,11 @@ impl KeptLogs {
             )
         };
         let disk = self.disk()?;
-        if is_expired(day_of(log.ended), today) || shortfall(disk) > 0 || disk.free / 2 < bytes.min(MAX_SERVICE_BYTES) {
+        let excess = bytes.saturating_sub(MAX_SERVICE_BYTES).max(freed);
+        if is_expired(day_of(log.ended), today) || shortfall(disk) > 0 || disk.free / 2 < bytes.saturating_sub(excess) {
             return gone_until(last_write);
         }
 
-        let excess = bytes.saturating_sub(MAX_SERVICE_BYTES);
         match self.append(&mut intact, log, Chunker::new(files, excess, &log.label), today) {
             Ok(first) => first.filter(|_| excess > 0).or(rotated).map_or(Ok(()), gone_until),
             Err(error) => gone_until(last_write).and(Err(error)),
@@ -250,7 +251,7 @@ impl KeptLogs {
     }
 
     /// Deletes what has expired, and what a nearly full disk needs.
-    fn trim(&self, today: i64, shortfall: u64) -> io::Result<()> {
+    pub(super) fn trim(&self, today: i64, shortfall: u64) -> io::Result<()> {
         let mut intact = self.lock();
         let services = self.services.borrow().clone();
         let segments = services.iter().flat_map(|service| self.segments(service)).collect();
@@ -348,11 +349,7 @@ impl KeptLogs {
     }
 
     fn disk(&self) -> io::Result<DiskSpace> {
-        let usage = rustix::fs::statvfs(&self.root)?;
-        Ok(DiskSpace {
-            free: usage.f_bavail.saturating_mul(usage.f_frsize),
-            total: usage.f_blocks.saturating_mul(usage.f_frsize),
-        })
+        berth_exec::disk_space_of(File::open(&self.root)?)
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeSet<PathBuf>> {

@@ -283,6 +283,46 @@ fn read_remaining(reader: &mut LogReader) -> String {
 }
 
 #[test]
+fn freed_lines_are_skipped_with_one_notice() {
+    const NOTICE: &str = "berth: lines are missing here: the log removed them because the disk was nearly full";
+    let scratch = tempfile::tempdir().unwrap();
+    let path = scratch.path().join("log");
+    for (name, second) in [("log.2", 1), ("log.1", 2), ("log", 3)] {
+        let lines = (0..20_000).map(|number| json_log_line(&format!("{number}\n"), "stdout", second));
+        std::fs::write(scratch.path().join(name), lines.collect::<String>()).unwrap();
+    }
+    let time = |second: u32| clock::parse_rfc3339(&format!("2026-01-01T00:00:0{second}Z"));
+    let options = |tail, since| LogOptions {
+        tail,
+        since,
+        raw: true,
+        ..unfiltered_log_options()
+    };
+    let read = |mut reader: LogReader| {
+        let batches = std::iter::from_fn(|| reader.next_batch().unwrap());
+        String::from_utf8(batches.flat_map(|batch| batch.frames).collect()).unwrap()
+    };
+    let mut overtaken = open(&path, options(None, None));
+    overtaken.next_batch().unwrap();
+
+    berth_exec::free_old_lines(&berth_exec::OldLines::of_log(&path), u64::MAX).unwrap();
+
+    let all = read(open(&path, options(None, None)));
+    let (notice, rest) = all.split_once('\n').unwrap();
+    let first = 20_000 - rest.lines().count();
+    assert_eq!(notice, NOTICE);
+    assert!((10_000..17_000).contains(&first), "{first}");
+    assert!(rest.lines().eq((first..20_000).map(|number| number.to_string())));
+
+    assert_eq!(read(overtaken), all);
+    assert_eq!(read(open(&path, options(Some(50_000), None))), all);
+    assert_eq!(read(open(&path, options(None, time(2)))), all);
+    assert_eq!(read(open(&path, options(Some(1), None))), "19999\n");
+    assert_eq!(read(open(&path, options(None, time(4)))), "");
+    assert_eq!(rotated_until(&path).unwrap(), time(3));
+}
+
+#[test]
 fn rotated_files_are_read_as_one_log() {
     let files = RotatedLog::new(&["e f", "c d", "a b"]);
     assert_eq!(read_remaining(&mut files.reader(None)), "a b c d e f");
