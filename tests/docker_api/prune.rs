@@ -127,6 +127,53 @@ fn prune_removes_only_unused_containers_and_images() {
 }
 
 #[test]
+fn option_that_limits_a_removal_is_obeyed_or_refused() {
+    let bench = TestBench::new();
+    let (docker, socket) = (&bench.docker, bench.engine.socket());
+    let context = bench.scratch.join("context");
+    std::fs::create_dir(&context).unwrap();
+    std::fs::write(context.join("Dockerfile"), "FROM app\nRUN echo step > /file\n").unwrap();
+    docker.ok(&["build", "-t", "built", &context.to_string_lossy()]);
+    docker.ok(&["rmi", "built"]);
+    docker.ok(&["volume", "create", "named"]);
+    let counts = || ["Images", "Volumes", "BuildCache"].map(|kind| disk_usage(&bench)[kind].as_array().map(Vec::len));
+    let before = counts();
+
+    for (method, path, status) in [
+        ("POST", "/build/prune?all=1&min-free-space=1048576", 200),
+        ("POST", "/build/prune?all=1&max-used-space=1048576", 200),
+        (
+            "POST",
+            "/build/prune?all=1&reserved-space=1048576&min-free-space=1125899906842624",
+            200,
+        ),
+        ("POST", "/build/prune?all=1&min-free-space=much", 400),
+        ("POST", r#"/images/prune?filters={"dangling":["true","false"]}"#, 400),
+        ("POST", r#"/volumes/prune?filters={"all":["true","false"]}"#, 400),
+        ("POST", r#"/v1.41/volumes/prune?filters={"all":["false"]}"#, 200),
+        (
+            "DELETE",
+            r#"/images/app?platforms={"os":"linux","architecture":"riscv64"}"#,
+            501,
+        ),
+    ] {
+        let response = request_unix(&socket, method, &path.replace('"', "%22"), &[], b"").unwrap();
+        assert_eq!((response.status, counts()), (status, before), "{path}");
+    }
+
+    request_unix(
+        &socket,
+        "POST",
+        "/build/prune?min-free-space=1125899906842624",
+        &[],
+        b"",
+    )
+    .unwrap();
+    assert_ne!(counts(), before);
+    bench.finish();
+}
+
+#[test]
 fn image_removed_during_save_is_freed_afterwards() {
     if crate::skip_on_reference("dockerd accounts for such layers differently") {
         return;

@@ -30,7 +30,9 @@ struct PruneSummary {
 /// Has the engine remove the unused objects of one kind.
 async fn remove_unused(client: &EngineClient, args: &PruneArgs, kind: PruneKind) -> Result<PruneSummary, Failure> {
     let mut prune_filters = parse_filters(&args.filter)?;
+    let has_filter = |name: &str| prune_filters.iter().any(|(key, _)| key == name);
 
+    // The user's own filter wins over the one that stands for `--all`.
     Ok(match kind {
         PruneKind::Containers => {
             let pruned = client.prune_containers(&prune_filters).await?;
@@ -40,8 +42,9 @@ async fn remove_unused(client: &EngineClient, args: &PruneArgs, kind: PruneKind)
             }
         }
         PruneKind::Images => {
-            let dangling = if args.all { "false" } else { "true" };
-            prune_filters.push(("dangling".to_owned(), dangling.to_owned()));
+            if !has_filter("dangling") {
+                prune_filters.push(("dangling".to_owned(), (!args.all).to_string()));
+            }
             let pruned = client.prune_images(&prune_filters).await?;
             let items = pruned.images_deleted.unwrap_or_default();
             PruneSummary {
@@ -53,7 +56,7 @@ async fn remove_unused(client: &EngineClient, args: &PruneArgs, kind: PruneKind)
             }
         }
         PruneKind::Volumes => {
-            if args.all {
+            if args.all && !has_filter("all") {
                 prune_filters.push(("all".to_owned(), "true".to_owned()));
             }
             let pruned = client.prune_volumes(&prune_filters).await?;

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use berth_engine::{BuildCacheEntry, clock};
+use berth_engine::{BuildCacheEntry, PruneLimits, clock};
 use berth_wire::maps::CollectMap as _;
 use berth_wire::oci::host_architecture;
 use http::{Request, Response};
@@ -304,7 +304,12 @@ impl Connection {
             return Err(Status::new(Code::Unimplemented, reason));
         }
 
-        let keep_bytes = u64::try_from(request.keep_bytes.max(request.max_used_bytes)).unwrap_or(0);
+        let bytes = |limit: i64| u64::try_from(limit).unwrap_or(0);
+        let limits = PruneLimits {
+            reserved: bytes(request.keep_bytes),
+            max_used: bytes(request.max_used_bytes),
+            min_free: bytes(request.min_free_bytes),
+        };
         let until = (request.keep_duration > 0).then(|| clock::now() - request.keep_duration);
         let is_old =
             move |entry: &BuildCacheEntry| until.is_none_or(|until| clock::unix_nanos(entry.last_used) < until);
@@ -312,7 +317,7 @@ impl Connection {
             .shared
             .engine
             .images()
-            .prune_build_cache(keep_bytes, is_old)
+            .prune_build_cache(limits, is_old)
             .await
             .map_err(failure_to_grpc_status)?;
         let (sender, records) = mpsc::channel(1);

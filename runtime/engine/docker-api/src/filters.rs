@@ -91,6 +91,21 @@ impl Filters {
         }
     }
 
+    /// The value of a boolean filter; `None` without one. As in Docker, its values must say either true or false.
+    pub(crate) fn flag(&self, key: &str) -> Result<Option<bool>, FilterError> {
+        let Some(values) = self.values(key) else {
+            return Ok(None);
+        };
+
+        let is_true = values.contains("true") || values.contains("1");
+        let is_false = values.contains("false") || values.contains("0");
+        if is_true == is_false {
+            let listed = Vec::from_iter(values.iter().map(String::as_str));
+            return Err(FilterError::Flag(key.to_owned(), listed.join(" ")));
+        }
+        Ok(Some(is_true))
+    }
+
     /// True when the key is absent or one of its values satisfies the test.
     pub(crate) fn any(&self, key: &str, test: impl FnMut(&String) -> bool) -> bool {
         self.values(key).is_none_or(|values| values.iter().any(test))

@@ -53,7 +53,8 @@ pub use platform::{is_host_platform, manifest_for_host, parse_platform};
 pub use save_load::{LoadedImage, LoadedLayer, PreparedSave};
 pub use store::{
     BuildCacheEntry, BuildTempDir, BuiltLayer, ContainerLayers, ContainerUsingImage, Image, ImageHistoryEntry,
-    ImageStore, LayerPin, PendingImage, RemoveImageOptions, RemovedImageItem, drop_mount_points, host_architecture,
+    ImageStore, LayerPin, PendingImage, PruneLimits, RemoveImageOptions, RemovedImageItem, drop_mount_points,
+    host_architecture,
 };
 pub use throttle::UnpackThrottle;
 pub use unpack::ArchiveLimits;

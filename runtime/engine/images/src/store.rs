@@ -42,7 +42,7 @@ use crate::throttle::UnpackThrottle;
 use crate::unpack::{ArchiveLimits, UnpackedLayer};
 use crate::{changes, init_layer};
 pub use berth_wire::oci::host_architecture;
-pub use build_cache::BuildCacheEntry;
+pub use build_cache::{BuildCacheEntry, PruneLimits};
 pub(crate) use config::ConfigDocument;
 pub use config::ImageHistoryEntry;
 pub(crate) use files::{create_directory, digest_hex, write_atomic};

@@ -166,6 +166,9 @@ fn check_metadata(request: &NetworkCreate) -> Result<(), CommandError> {
                 "an overlay network takes no options of the bridge driver",
             ));
         }
+        if key == "com.docker.network.internal" && !request.internal && !matches!(value.as_str(), "false" | "0") {
+            return Err(invalid("network option", key, "only --internal isolates a network"));
+        }
         // 68 bytes is the smallest MTU that IPv4 allows.
         if key == "com.docker.network.driver.mtu" && !matches!(value.parse::<u16>(), Ok(68..)) {
             return Err(invalid("MTU", value, "not a number of bytes from 68 to 65535"));

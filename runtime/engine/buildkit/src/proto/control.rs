@@ -202,4 +202,6 @@ pub(crate) struct PruneRequest {
     pub(crate) keep_bytes: i64,
     #[prost(int64, tag = "5")]
     pub(crate) max_used_bytes: i64,
+    #[prost(int64, tag = "6")]
+    pub(crate) min_free_bytes: i64,
 }

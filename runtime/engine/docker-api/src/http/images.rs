@@ -297,6 +297,9 @@ pub(crate) async fn tag(api: &Arc<Api>, source: &str, params: &Params) -> ApiRes
 }
 
 pub(crate) async fn remove(api: &Arc<Api>, reference: &str, params: &Params) -> ApiResult {
+    if !params.get_or_empty("platforms").is_empty() {
+        return Err(Failure::Unsupported("removing only some platforms of an image"));
+    }
     let options = RemoveImageOptions {
         force: params.flag("force"),
         keep_parents: params.flag("noprune"),

@@ -61,7 +61,7 @@ async fn create(api: &Arc<Api>, params: &Params, request: Request<Body>) -> ApiR
     json(StatusCode::CREATED, &created)
 }
 
-/// Refuses Docker's options that would change addresses, and returns a warning about others that no driver reads.
+/// Refuses Docker's options that would change addresses or limit access, and returns a warning about other unread ones.
 fn check_ignored_options(request: &NetworkCreate) -> Result<String, Failure> {
     let source_addresses = ["com.docker.network.host_ipv4", "com.docker.network.host_ipv6"];
     if let Some(option) = source_addresses
@@ -69,6 +69,14 @@ fn check_ignored_options(request: &NetworkCreate) -> Result<String, Failure> {
         .find(|name| request.options.contains_key(*name))
     {
         return Err(Failure::Unsupported(option));
+    }
+
+    // Its author relies on an isolation that only the field `Internal` gives.
+    let internal = request.options.get("com.docker.network.internal");
+    if !request.internal && internal.is_some_and(|value| !matches!(value.as_str(), "false" | "0")) {
+        return Err(Failure::Unsupported(
+            "the option com.docker.network.internal without --internal",
+        ));
     }
 
     let is_ignored = |name: &&str| match name.strip_prefix("com.docker.network.") {

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use berth_engine::{BuildCacheEntry, Container, Image, clock};
+use berth_engine::{BuildCacheEntry, Container, Image, PruneLimits, clock};
 use berth_wire::docker::{ImageDeleteItem, PruneBuildResponse, PruneContainersResponse, PruneImagesResponse};
 use http::StatusCode;
 
@@ -29,9 +29,6 @@ const BUILD_FILTERS: [&str; 12] = [
     "unused-for",
     "until",
 ];
-
-/// The parameters that say how many bytes of build cache may stay. The first is the older name of the second.
-const KEEP_PARAMS: [&str; 3] = ["keep-storage", "reserved-space", "max-used-space"];
 
 /// Parses the `until` filter: only objects created before it are pruned.
 pub(super) fn parse_until_filter(filters: &Filters) -> Result<Option<i64>, Failure> {
@@ -83,9 +80,7 @@ pub(crate) async fn prune_images(api: &Arc<Api>, params: &Params) -> ApiResult {
     let filters = Filters::parse(params.get_or_empty("filters"), &IMAGE_FILTERS)?;
     let until = parse_until_filter(&filters)?;
     // Prune only untagged images, unless `dangling=false`.
-    let all = filters
-        .values("dangling")
-        .is_some_and(|values| values.iter().any(|value| value == "false" || value == "0"));
+    let all = filters.flag("dangling")? == Some(false);
     let should_prune = |image: &Image| {
         (all || image.names.is_empty())
             && filters.matches_labels(&image.config.labels)
@@ -106,8 +101,8 @@ pub(crate) async fn prune_images(api: &Arc<Api>, params: &Params) -> ApiResult {
 /// Prunes the build cache.
 pub(crate) async fn prune_build_cache(api: &Arc<Api>, params: &Params) -> ApiResult {
     let should_prune = parse_build_filters(params.get_or_empty("filters"))?;
-    let keep_bytes = parse_keep_bytes(params)?;
-    let (keys, reclaimed) = api.engine.images().prune_build_cache(keep_bytes, should_prune).await?;
+    let limits = parse_limits(params)?;
+    let (keys, reclaimed) = api.engine.images().prune_build_cache(limits, should_prune).await?;
     json(
         StatusCode::OK,
         &PruneBuildResponse {
@@ -146,20 +141,24 @@ fn parse_build_filters(text: &str) -> Result<impl Fn(&BuildCacheEntry) -> bool +
     })
 }
 
-/// The largest of the [`KEEP_PARAMS`]; 0 without any.
-fn parse_keep_bytes(params: &Params) -> Result<u64, Failure> {
-    let mut keep_bytes = 0;
-    for name in KEEP_PARAMS {
-        let Some(value) = params.get(name).filter(|value| !value.is_empty()) else {
-            continue;
-        };
-        let bytes: i64 = value.parse().map_err(|_| Failure::BadParameter {
-            name,
-            value: value.to_owned(),
-        })?;
-        keep_bytes = keep_bytes.max(u64::try_from(bytes).unwrap_or(0));
-    }
-    Ok(keep_bytes)
+fn parse_limits(params: &Params) -> Result<PruneLimits, Failure> {
+    let bytes = |name: &'static str| match params.get_or_empty(name) {
+        "" => Ok(0),
+        value => match value.parse::<i64>() {
+            Ok(bytes) => Ok(u64::try_from(bytes).unwrap_or(0)),
+            Err(_) => Err(Failure::BadParameter {
+                name,
+                value: value.to_owned(),
+            }),
+        },
+    };
+
+    Ok(PruneLimits {
+        // The second is the older name of the first.
+        reserved: bytes("reserved-space")?.max(bytes("keep-storage")?),
+        max_used: bytes("max-used-space")?,
+        min_free: bytes("min-free-space")?,
+    })
 }
 
 #[cfg(test)]

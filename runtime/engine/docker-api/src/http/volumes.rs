@@ -94,19 +94,11 @@ pub(crate) async fn remove(api: &Arc<Api>, name: &str, params: &Params) -> ApiRe
 
 pub(crate) async fn prune(api: &Arc<Api>, params: &Params, minor: u32) -> ApiResult {
     let filters = Filters::parse(params.get_or_empty("filters"), &PRUNE_FILTERS)?;
-    let is_true = |word: &String| matches!(word.as_str(), "true" | "1");
-    let all =
-        minor < ANONYMOUS_PRUNE_SINCE_MINOR || filters.values("all").is_some_and(|values| values.iter().any(is_true));
-    let lacks_excluded_labels = |volume: &Volume| {
-        let excluded = filters.values("label!");
-        let has = |label: &String| match label.split_once('=') {
-            Some((key, value)) => volume.labels.get(key).is_some_and(|found| found == value),
-            None => volume.labels.contains_key(label),
-        };
-        excluded.is_none_or(|labels| !labels.iter().any(has))
-    };
+    let all = filters.flag("all")?.unwrap_or(minor < ANONYMOUS_PRUNE_SINCE_MINOR);
     let should_prune = |volume: &Volume| {
-        (all || volume.anonymous) && filters.matches_labels(&volume.labels) && lacks_excluded_labels(volume)
+        (all || volume.anonymous)
+            && filters.matches_labels(&volume.labels)
+            && filters.matches_negated_labels(&volume.labels)
     };
     let (names, reclaimed) = api.engine.volumes().prune(should_prune).await?;
     let response = PruneVolumesResponse {

@@ -50,6 +50,27 @@ impl BuildCacheEntry {
     }
 }
 
+/// BuildKit's limits on how much of the build cache a prune removes, in bytes. Each is unset if it is 0.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct PruneLimits {
+    /// This much of the cache stays in any case.
+    pub reserved: u64,
+    /// The cache shrinks to this size.
+    pub max_used: u64,
+    /// The cache shrinks until the disk has this much free space.
+    pub min_free: u64,
+}
+
+impl PruneLimits {
+    /// The size to which a cache of `used` bytes shrinks; `None` if no limit is set.
+    fn bytes_to_keep(self, used: u64, free: u64) -> Option<u64> {
+        let for_size = (self.max_used > 0).then_some(self.max_used);
+        let for_disk = (self.min_free > 0).then(|| used.saturating_sub(self.min_free.saturating_sub(free)));
+        let target = for_size.into_iter().chain(for_disk).min();
+        (self != Self::default()).then(|| target.unwrap_or(0).max(self.reserved))
+    }
+}
+
 /// A directory of `RUN --mount=type=cache`.
 struct CacheMount {
     path: PathBuf,
@@ -214,14 +235,14 @@ impl ImageStore {
         Ok(entries)
     }
 
-    /// Removes the steps and unused cache mounts that match `should_prune`, least recently used first. Unless
-    /// `keep_bytes` is 0, it stops once the whole cache is no larger. Returns the steps' keys and the bytes freed.
+    /// Removes the steps and unused cache mounts that match `should_prune`, least recently used first. It stops
+    /// once the whole cache is within `limits`. Returns the steps' keys and the bytes freed.
     ///
     /// # Errors
     /// On an I/O error.
     pub fn prune_build_cache(
         &self,
-        keep_bytes: u64,
+        limits: PruneLimits,
         should_prune: &dyn Fn(&BuildCacheEntry) -> bool,
     ) -> Result<(Vec<String>, u64), ImageError> {
         let failed = || ImageError::io("pruning the build cache");
@@ -233,10 +254,12 @@ impl ImageStore {
         let mounts = entries.iter().filter(|entry| entry.is_cache_mount);
         let mut mount_bytes: u64 = mounts.map(|entry| entry.size).sum();
         let bytes_before = usage.bytes + mount_bytes;
+        let disk = statvfs(&self.root).map_err(|errno| failed()(errno.into()))?;
+        let keep_bytes = limits.bytes_to_keep(bytes_before, disk.f_bavail.saturating_mul(disk.f_frsize));
 
         let mut keys = Vec::new();
         for entry in entries.into_iter().filter(should_prune) {
-            if keep_bytes > 0 && usage.bytes + mount_bytes <= keep_bytes {
+            if keep_bytes.is_some_and(|keep_bytes| usage.bytes + mount_bytes <= keep_bytes) {
                 break;
             }
             if entry.is_cache_mount {
@@ -361,6 +384,38 @@ mod tests {
         File::open(path).unwrap().set_modified(moment).unwrap();
     }
 
+    fn reserving(reserved: u64) -> PruneLimits {
+        PruneLimits {
+            reserved,
+            ..PruneLimits::default()
+        }
+    }
+
+    #[test]
+    fn limits_combine_as_in_buildkit() {
+        let (used, free) = (100, 50);
+        for (reserved, max_used, min_free, expected) in [
+            (0, 0, 0, None),
+            (30, 0, 0, Some(30)),
+            (30, 60, 0, Some(60)),
+            (60, 30, 0, Some(60)),
+            (0, 0, 50, Some(100)),
+            (30, 0, 50, Some(100)),
+            (0, 60, 50, Some(60)),
+            (0, 0, 70, Some(80)),
+            (0, 90, 70, Some(80)),
+            (0, 0, 999, Some(0)),
+            (30, 0, 999, Some(30)),
+        ] {
+            let limits = PruneLimits {
+                reserved,
+                max_used,
+                min_free,
+            };
+            assert_eq!(limits.bytes_to_keep(used, free), expected, "{limits:?}");
+        }
+    }
+
     #[test]
     fn prune_keeps_what_is_not_selected_or_fits() {
         let temp_dir = tempfile::tempdir().unwrap();
@@ -369,10 +424,10 @@ mod tests {
         let [a, b, c, d] = ages.map(|(name, ago)| cache_step(&store, name, ago));
         let entry_bytes = ENTRY_BYTES as u64;
 
-        let selected = store.prune_build_cache(0, &|entry| entry.description == "RUN c");
+        let selected = store.prune_build_cache(PruneLimits::default(), &|entry| entry.description == "RUN c");
         assert_eq!(selected.unwrap(), (vec![c], entry_bytes));
 
-        let oldest = store.prune_build_cache(entry_bytes, &|_| true);
+        let oldest = store.prune_build_cache(reserving(entry_bytes), &|_| true);
         assert_eq!(oldest.unwrap(), (vec![a, b], 2 * entry_bytes));
         assert!(store.cached_step(&d).is_some());
     }
@@ -388,7 +443,7 @@ mod tests {
         set_last_used(&store.step_path(&first), 300);
         set_last_used(&store.step_path(&second), 200);
 
-        let pruned = store.prune_build_cache(ENTRY_BYTES as u64, &|_| true);
+        let pruned = store.prune_build_cache(reserving(ENTRY_BYTES as u64), &|_| true);
         assert_eq!(pruned.unwrap(), (vec![first, second], ENTRY_BYTES as u64));
         assert!(store.cached_step(&newest).is_some());
     }
@@ -424,7 +479,7 @@ mod tests {
         assert!(store.cached_step(&old).is_none() && store.cached_step(&new).is_some());
         store.trim_build_cache_to(2 * entry_bytes).unwrap();
         assert_eq!(shown(), [directory(true), step("new")]);
-        let (keys, size) = store.prune_build_cache(0, &|_| true).unwrap();
+        let (keys, size) = store.prune_build_cache(PruneLimits::default(), &|_| true).unwrap();
         assert_eq!((keys, size / 900), (vec![new], 1));
         assert_eq!(shown(), [directory(true)]);
     }

@@ -7,7 +7,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use berth_images::{
     ArchiveLimits, BuildCacheEntry, ContainerUsingImage, Image, ImageError, ImageHistoryEntry, ImageStore, PackMode,
-    RemoveImageOptions, RemovedImageItem,
+    PruneLimits, RemoveImageOptions, RemovedImageItem,
 };
 use berth_wire::docker::DiskCache;
 use berth_wire::oci::Platform;
@@ -382,17 +382,17 @@ impl Images<'_> {
         writing.await?
     }
 
-    /// Removes the entries of the build cache that match `should_prune`, until at most `keep_bytes` remain. Returns
+    /// Removes the entries of the build cache that match `should_prune`, until it is within `limits`. Returns
     /// the removed steps and the bytes reclaimed.
     ///
     /// # Errors
     /// On I/O errors.
     pub async fn prune_build_cache(
         self,
-        keep_bytes: u64,
+        limits: PruneLimits,
         should_prune: impl Fn(&BuildCacheEntry) -> bool + Send + 'static,
     ) -> Result<(Vec<String>, u64), Failure> {
-        let prune = move |images: &ImageStore| images.prune_build_cache(keep_bytes, &should_prune);
+        let prune = move |images: &ImageStore| images.prune_build_cache(limits, &should_prune);
         let dropped = self.0.actions.with_image_store(prune).await?;
         self.0.emit_pruned("builder", dropped.1);
         Ok(dropped)
