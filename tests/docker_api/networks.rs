@@ -146,6 +146,31 @@ fn running_container_can_connect_to_and_disconnect_from_networks() {
 }
 
 #[test]
+fn connect_and_disconnect_keep_a_containers_own_edits() {
+    let bench = TestBench::new();
+    let docker = &bench.docker;
+    create_network(&bench, "second", 1, &[]);
+    run_idle_container(docker, "editor", &[]);
+    run_idle_container(docker, "plain", &[]);
+    let edit = "echo 192.0.2.77 payments >> /etc/hosts; echo search own.test >> /etc/resolv.conf";
+    docker.ok(&["exec", "editor", "sh", "-c", edit]);
+    let files = |name: &str| ["/etc/hosts", "/etc/resolv.conf"].map(|path| docker.ok(&["exec", name, "cat", path]));
+    let [hosts, resolv_conf] = files("editor");
+
+    for name in ["editor", "plain"] {
+        docker.ok(&["network", "connect", "second", name]);
+    }
+    let own_line = "{{.NetworkSettings.Networks.second.IPAddress}}\t{{.Config.Hostname}}";
+    let own_line = docker.ok(&["inspect", "-f", own_line, "editor"]);
+    assert_eq!(files("editor"), [format!("{hosts}\n{own_line}"), resolv_conf.clone()]);
+    assert!(files("plain")[1].contains("nameserver 127.0.0.11"));
+
+    docker.ok(&["network", "disconnect", "second", "editor"]);
+    assert_eq!(files("editor"), [hosts, resolv_conf]);
+    bench.finish();
+}
+
+#[test]
 fn the_highest_gateway_priority_has_the_default_route_and_the_ports() {
     if crate::skip_on_reference("GwPriority needs Docker 28") {
         return;

@@ -11,6 +11,7 @@ pub(crate) mod directories;
 pub(crate) mod dns;
 pub(crate) mod docker_data;
 pub(crate) mod download;
+pub(crate) mod etc_files;
 pub(crate) mod freezes;
 pub(crate) mod keys_sockets;
 pub(crate) mod locks;

@@ -253,7 +253,8 @@ pub(crate) fn convert_protocol(protocol: berth_plan::Protocol) -> Protocol {
 ///
 /// # Errors
 /// When the file cannot be written.
-pub fn write_file(path: &Path, mode: u32, content: &str) -> Result<(), ExecError> {
+pub fn write_file(path: &Path, mode: u32, content: impl AsRef<[u8]>) -> Result<(), ExecError> {
+    let content = content.as_ref();
     let write = || -> std::io::Result<()> {
         let mut file = OpenOptions::new()
             .write(true)
@@ -267,7 +268,7 @@ pub fn write_file(path: &Path, mode: u32, content: &str) -> Result<(), ExecError
         let length = content.len() as u64;
         let excess = file.metadata()?.len().saturating_sub(length);
         let padding = "\n".repeat(usize::try_from(excess).unwrap_or(usize::MAX).min(MAX_PADDING_BYTES));
-        file.write_all([content, padding.as_str()].concat().as_bytes())?;
+        file.write_all(&[content, padding.as_bytes()].concat())?;
         if excess > 0 {
             file.set_len(length)?;
         }

@@ -1,7 +1,7 @@
 //! Gives the containers of a previous engine their keys socket and its name.
 
 use std::fs::OpenOptions;
-use std::io::{self, Read, Write};
+use std::io::{self, Write};
 use std::net::Ipv4Addr;
 use std::path::Path;
 
@@ -10,10 +10,8 @@ use berth_wire::failure::chain;
 
 use super::Actions;
 use super::networks::running_pid;
+use crate::host::etc_files;
 use crate::model::container::Container;
-
-/// A container can write its hosts file. A larger one is left as it is.
-const MAX_HOSTS_BYTES: u64 = 1 << 20;
 
 impl Actions {
     /// Opens and serves a running container's keys socket, also if it was started without one.
@@ -38,11 +36,8 @@ impl Actions {
 
 /// Appends to the file, so that the container's own changes stay.
 fn add_hosts_entry(path: &Path, address: Ipv4Addr) -> io::Result<()> {
-    let mut file = OpenOptions::new().read(true).append(true).open(path)?;
-    let (mut start, mut text) = ((&file).take(MAX_HOSTS_BYTES), String::new());
-    start.read_to_string(&mut text)?;
-    if start.limit() == 0 {
-        return Err(io::ErrorKind::FileTooLarge.into());
-    }
+    let content = etc_files::read(path)?;
+    let text = String::from_utf8_lossy(&content);
+    let mut file = OpenOptions::new().append(true).open(path)?;
     file.write_all(berth_plan::missing_keys_entry(&text, Some(address)).as_bytes())
 }

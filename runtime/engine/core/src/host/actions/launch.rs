@@ -117,6 +117,8 @@ impl Actions {
 
         if resources.resolver {
             self.serve_dns(&container.id);
+        } else if container.spec.network == Network::Bridge {
+            self.note_resolv_conf(container, &resources.resolv_conf);
         }
         if let Some(listener) = shared.launcher.take_keys_socket(&container.id) {
             shared.keys.serve(

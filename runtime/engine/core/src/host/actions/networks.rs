@@ -7,18 +7,16 @@ use std::sync::mpsc::sync_channel;
 use berth_dns_protocol::{replace_name_servers, resolv_conf, resolv_conf_with_server};
 use berth_exec::{BridgeConfig, ExecError, NetworkConfig, RelaySocket};
 use berth_futures::boxed_fn;
-use berth_plan::{Endpoint, port_publishing_steps};
+use berth_plan::{Endpoint, LinkedHost, port_publishing_steps};
 
 use super::Actions;
 use super::launch::choose_ports;
+use crate::host::etc_files::{self, ETC_FILE_MODE, GENERATED_RESOLV_CONF};
 use crate::model::container::{Address, Container, NetworkState, PortMapping};
 use crate::model::endpoints::to_published_ports;
 use crate::model::error::Failure;
 use crate::model::inputs::{Input, NetworkInput, Reply};
 use crate::model::networks::{Network, NetworkSpec, mac_from_ipv4};
-
-/// Mode of the generated `hosts` and `resolv.conf` files: world-readable.
-const ETC_FILE_MODE: u32 = 0o644;
 
 /// Builds the host-side bridge configuration for a Docker network. `mtu` applies if the network does not set its own.
 pub(crate) fn host_network_config(network: &Network, mtu: Option<u32>) -> NetworkConfig {
@@ -120,15 +118,44 @@ impl Actions {
 
         if !address.is_default_bridge() && !self.shared.resolvers.has_resolver(&container.id) {
             self.reopen_dns(container);
-            let path = self.container_dir(&container.id).join("resolv.conf");
-            let uses_host_network = false;
-            let has_embedded_dns = true;
-            let host_conf = resolv_conf(uses_host_network);
-            let text = berth_plan::render_resolv_conf(&container.spec, &host_conf, has_embedded_dns);
-            berth_exec::write_file(&path, ETC_FILE_MODE, &text)?;
+            self.switch_to_embedded_dns(container)?;
         }
 
-        Ok(self.write_hosts_blocking(container)?)
+        let without = self.render_hosts(container, None, &[]);
+        let with = self.render_hosts(container, address.endpoint.as_ref(), &[]);
+        self.update_hosts(container, &without, &with);
+        Ok(())
+    }
+
+    /// Points a container's `resolv.conf` at its own resolver. As with Docker, a file that it has edited stays as it is.
+    fn switch_to_embedded_dns(&self, container: &Container) -> Result<(), ExecError> {
+        let directory = self.container_dir(&container.id);
+        let uses_host_network = false;
+        let host_conf = resolv_conf(uses_host_network);
+        let render =
+            |host: &str, has_embedded_dns| berth_plan::render_resolv_conf(&container.spec, host, has_embedded_dns);
+
+        // The host's file may have changed since the start, and each restart of the engine switches the servers.
+        let mut generated = vec![render(&host_conf, false)];
+        if let Some(server) = self.shared.resolvers.bridge_resolver_address() {
+            let engine_conf = render(&resolv_conf_with_server(server), false);
+            generated.extend([engine_conf.clone() + &generated[0], engine_conf]);
+        }
+        generated.extend(std::fs::read_to_string(directory.join(GENERATED_RESOLV_CONF)));
+
+        let path = directory.join("resolv.conf");
+        if etc_files::read(&path).is_ok_and(|current| etc_files::is_generated(&current, &generated)) {
+            berth_exec::write_file(&path, ETC_FILE_MODE, render(&host_conf, true))?;
+        }
+        Ok(())
+    }
+
+    /// Notes which `resolv.conf` a container without its own resolver has started with.
+    pub(super) fn note_resolv_conf(&self, container: &Container, host_conf: &str) {
+        let has_embedded_dns = false;
+        let text = berth_plan::render_resolv_conf(&container.spec, host_conf, has_embedded_dns);
+        // Without the note, only a change of the host's file is mistaken for an edit.
+        let _ = std::fs::write(self.container_dir(&container.id).join(GENERATED_RESOLV_CONF), text);
     }
 
     /// Moves a running container's default route and ports from `former` to its primary endpoint, then notifies the
@@ -198,7 +225,11 @@ impl Actions {
                 tracing::error!(container = container.id, error = %failure, "cannot republish the container's ports");
             }
         }
-        Ok(self.write_hosts_blocking(container)?)
+
+        let with = self.render_hosts(container, address.endpoint.as_ref(), &[]);
+        let without = self.render_hosts(container, None, &[]);
+        self.update_hosts(container, &with, &without);
+        Ok(())
     }
 
     /// Publishes a running container's ports on its primary network endpoint, unless they are already
@@ -235,29 +266,34 @@ impl Actions {
         Ok(())
     }
 
-    /// Rewrites a running container's `/etc/hosts`.
-    pub(crate) fn write_hosts(&self, container: &Arc<Container>) {
+    /// Replaces the lines of the `former` links in a running container's `/etc/hosts` with those of its current ones.
+    pub(crate) fn update_linked_hosts(&self, container: &Arc<Container>, former: Vec<LinkedHost>) {
         let actions = self.clone();
         let container = Arc::clone(container);
         self.shared.runtime.spawn_blocking(boxed_fn(move || {
-            if let Err(error) = actions.write_hosts_blocking(&container) {
-                tracing::error!(container = container.id, %error, "cannot update the container's hosts file");
+            if let Some(state) = &container.run.place {
+                let before = actions.render_hosts(&container, None, &former);
+                let after = actions.render_hosts(&container, None, &state.links);
+                actions.update_hosts(&container, &before, &after);
             }
         }));
     }
 
-    fn write_hosts_blocking(&self, container: &Container) -> Result<(), ExecError> {
-        let Some(state) = &container.run.place else {
-            return Ok(());
-        };
-        let host = self.shared.host;
+    /// The `/etc/hosts` that a container would get with only this endpoint and these links.
+    fn render_hosts(&self, container: &Container, endpoint: Option<&Endpoint>, links: &[LinkedHost]) -> String {
         let keys = self.shared.keys.address_for(container);
-        let text = berth_plan::render_etc_hosts(&container.spec, state.endpoints(), &state.links, host, keys);
+        berth_plan::render_etc_hosts(&container.spec, endpoint, links, self.shared.host, keys)
+    }
+
+    /// As with Docker, a failure is only logged, since the network itself has changed.
+    fn update_hosts(&self, container: &Container, before: &str, after: &str) {
         let path = self.container_dir(&container.id).join("hosts");
-        match berth_exec::write_file(&path, ETC_FILE_MODE, &text) {
-            // Ignore a missing `hosts` file: the container is being removed.
-            Err(_) if !path.exists() => Ok(()),
-            written => written,
+        match etc_files::update_hosts(&path, before, after) {
+            // A missing file means that the container is being removed.
+            Err(error) if path.exists() => {
+                tracing::error!(container = container.id, %error, "cannot update the container's hosts file");
+            }
+            Ok(()) | Err(_) => {}
         }
     }
 

@@ -192,7 +192,9 @@ impl EventLoop {
                 }
             });
             self.log_save_error(&other, saved);
-            self.actions.write_hosts(&self.containers[&other].container);
+            let former = container.run.place.as_ref().map(|state| state.links.clone());
+            self.actions
+                .update_linked_hosts(&self.containers[&other].container, former.unwrap_or_default());
         }
     }
 
