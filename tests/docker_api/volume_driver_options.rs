@@ -54,6 +54,25 @@ fn volumes_leave_the_mounts_of_the_host_and_their_files() {
 }
 
 #[test]
+fn empty_options_make_an_ordinary_volume() {
+    let bench = TestBench::new();
+    let docker = &bench.docker;
+    create_volume(&bench, "created", &["type=", "o=", "device="]).ok();
+    create_volume(&bench, "half", &["type=nfs", "o=", "device="]).assert_fails("device");
+
+    for name in ["created", "implied"] {
+        let mount = format!("src={name},dst=/d,volume-opt=type=,volume-opt=o=,volume-opt=device=");
+        docker.ok(&["run", "--rm", "--mount", &mount, "app", "touch", "/d/kept"]);
+        assert_eq!(
+            docker.ok(&["run", "--rm", "--mount", &mount, "app", "ls", "/d"]),
+            "kept"
+        );
+        assert_eq!(docker.ok(&["volume", "inspect", "-f", "{{len .Options}}", name]), "0");
+    }
+    bench.finish();
+}
+
+#[test]
 fn volume_can_bind_a_host_directory() {
     let mut bench = TestBench::new();
     let host_dir = bench.scratch.join("place");

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use berth_wire::binds::BindRecord;
-use berth_wire::docker::{ContainerSummary, CreateRequest, VolumeResource, is_anonymous_volume};
+use berth_wire::docker::{ContainerSummary, CreateRequest, VolumeKind, VolumeResource, is_anonymous_volume};
 use berth_wire::host_paths::holds_files;
 
 use super::engine_state::{container_name_of, is_one_off, service_name_of};
@@ -63,7 +63,7 @@ pub(crate) fn existing_volume_warning(volume: &Volume, existing: &[VolumeResourc
             "the volume {name} has the data of project {owner}. Rename it, or declare it external to share it"
         ));
     }
-    (!volume.external && !wanted.is_empty() && known.options.as_ref() != Some(wanted))
+    (!volume.external && VolumeKind::of(wanted) != VolumeKind::Managed && known.options.as_ref() != Some(wanted))
         .then(|| format!("the volume {name} does not match the options in the files, and is used as is"))
 }
 

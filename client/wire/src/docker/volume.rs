@@ -65,13 +65,15 @@ pub enum VolumeKind {
 }
 
 impl VolumeKind {
-    /// Classifies a volume by its driver options.
+    /// Classifies a volume by its driver options. Empty ones, as from unset variables, describe no mount.
     #[must_use]
     pub fn of(options: &BTreeMap<String, String>) -> Self {
         let option = |name: &str| options.get(name).map_or("", String::as_str);
         let is_bind = option("o").split(',').any(|flag| matches!(flag, "bind" | "rbind"));
+        let is_blank =
+            |(name, value): (&String, &String)| value.is_empty() && matches!(&name[..], "device" | "o" | "type");
         match option("type") {
-            _ if options.is_empty() => Self::Managed,
+            _ if options.iter().all(is_blank) => Self::Managed,
             _ if is_bind || option("device").starts_with("/dev/") => Self::HostPath,
             "zfs" | "overlay" | "ext2" | "ext3" | "ext4" | "xfs" | "btrfs" | "bcachefs" | "f2fs" => Self::HostPath,
             "tmpfs" | "ramfs" => Self::Memory,

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Component, Path, PathBuf};
 
-use berth_wire::docker::{CreateRequest, ImageConfig, Mount, TmpfsOptions};
+use berth_wire::docker::{CreateRequest, ImageConfig, Mount, TmpfsOptions, VolumeKind};
 use berth_wire::volume_names::{MIN_NAME_BYTES, is_well_formed_name};
 
 use crate::error::PlanError;
@@ -444,7 +444,10 @@ fn resolve_bind_source(mount: &Mount, features: &HostFeatures) -> Result<MountSo
 
 fn resolve_volume_source(mount: &Mount) -> Result<MountSource, PlanError> {
     let options = mount.volume_options.clone().unwrap_or_default();
-    let driver = options.driver_config.unwrap_or_default();
+    let mut driver = options.driver_config.unwrap_or_default();
+    if VolumeKind::of(&driver.options) == VolumeKind::Managed {
+        driver.options.clear();
+    }
     if !["", "local"].contains(&driver.name.as_str()) {
         return Err(PlanError::UnsupportedValue {
             option: "DriverConfig.Name",

@@ -5,8 +5,9 @@ use std::path::Path;
 
 use berth_plan::checks::{MAX_MOUNTS, has_read_only_conflict, misplaced_options, validate_target_for};
 use berth_plan::{normalize_path, validate_volume_name};
-use berth_wire::docker::Mount;
+use berth_wire::binds::bound_directory;
 use berth_wire::docker::service::{ContainerSpec, FileTarget};
+use berth_wire::docker::{Mount, VolumeKind};
 use serde_json::{Value, json};
 
 use super::container::container_path;
@@ -130,7 +131,9 @@ fn check_driver_options(options: &BTreeMap<String, String>) -> Result<(), Comman
     }
 
     let is_missing = |name: &str| options.get(name).is_none_or(String::is_empty);
-    if !options.is_empty() && (is_missing("device") || is_missing("type")) {
+    // A bind has no file system, so its type is often left empty.
+    let has_type = !is_missing("type") || (options.contains_key("type") && bound_directory(options).is_some());
+    if VolumeKind::of(options) != VolumeKind::Managed && (is_missing("device") || !has_type) {
         return Err(invalid(&path, "both device and type are required"));
     }
     Ok(())

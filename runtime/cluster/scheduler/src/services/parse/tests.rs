@@ -316,11 +316,14 @@ fn volumes_on_a_directory_or_disk_of_the_host_are_local() {
     for (kind, device, flags, count) in [
         ("none", "/srv", "rw,bind", 1),
         ("ext4", "/dev/sdb", "rw", 1),
+        ("", "/srv", "bind", 1),
+        ("", "", "", 1),
         ("cifs", "//nas/a", "rw", 0),
     ] {
         let mount = volume_with(&json!({ "type": kind, "device": device, "o": flags }));
-        let mount = serde_json::from_value(mount).unwrap();
-        assert_eq!(crate::model::volumes::local_volumes(&[mount]).len(), count, "{device}");
+        let mounts = [serde_json::from_value(mount).unwrap()];
+        super::mounts::check_mounts(&mounts, &[]).unwrap();
+        assert_eq!(crate::model::volumes::local_volumes(&mounts).len(), count, "{device}");
     }
 }
 

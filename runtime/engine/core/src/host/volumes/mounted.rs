@@ -11,6 +11,7 @@ use std::path::Path;
 use std::sync::{Mutex, PoisonError};
 
 use berth_exec::{Mount, MountTable};
+use berth_wire::binds::bound_directory;
 use rustix::fs::{AtFlags, CWD, StatxFlags, statx};
 use rustix::io::Errno;
 use rustix::mount::{MountFlags, MountPropagationFlags, UnmountFlags};
@@ -66,7 +67,12 @@ pub(crate) fn validate_options(name: &str, options: &BTreeMap<String, String>) -
         .iter()
         .filter(|(option, _)| options.contains_key(*option));
     for option in requirements.flat_map(|(_, needed)| *needed) {
-        if options.get(*option).is_none_or(String::is_empty) {
+        // A bind has no file system, so its type is often left empty.
+        let may_be_empty = *option == "type" && bound_directory(options).is_some();
+        if options
+            .get(*option)
+            .is_none_or(|value| value.is_empty() && !may_be_empty)
+        {
             return Err(InvalidRequest::VolumeOptionMissing {
                 name: name.to_owned(),
                 option,
@@ -228,6 +234,8 @@ mod tests {
             (&[][..], None),
             (&[("type", "tmpfs"), ("device", "tmpfs")], None),
             (&[("type", "none"), ("device", "/x"), ("o", "bind")], None),
+            (&[("type", ""), ("device", "/x"), ("o", "bind")], None),
+            (&[("type", ""), ("device", ":/x"), ("o", "addr=nas")], Some("type")),
             (&[("type", "none")], Some("device")),
             (&[("device", "/x")], Some("type")),
             (&[("o", "bind"), ("type", "none"), ("device", "")], Some("device")),

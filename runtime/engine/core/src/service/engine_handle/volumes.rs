@@ -9,6 +9,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use berth_wire::docker::VolumeKind;
+
 use super::EngineHandle;
 use super::ownership::{check_removal, unowned};
 use crate::host::random::new_id;
@@ -53,8 +55,11 @@ impl Volumes<'_> {
         self,
         name: &str,
         labels: BTreeMap<String, String>,
-        options: BTreeMap<String, String>,
+        mut options: BTreeMap<String, String>,
     ) -> Result<Volume, Failure> {
+        if VolumeKind::of(&options) == VolumeKind::Managed {
+            options.clear();
+        }
         check_options(name, &options)?;
         let anonymous = name.is_empty();
         let name = if anonymous {
