@@ -8,6 +8,7 @@ mod layering;
 mod messages;
 mod sources;
 mod time_limits;
+mod units;
 
 use std::path::{Path, PathBuf};
 use std::process::Command;

@@ -36,6 +36,7 @@ Type=notify
 TimeoutStartSec=10min
 ExecStart=/usr/local/bin/berth dev --config /etc/berth/berth.toml
 Restart=on-failure
+OOMPolicy=continue
 
 [Install]
 WantedBy=multi-user.target

@@ -42,10 +42,11 @@ stop() {
 
 start() {
     if has_systemd; then
-        # Raises the kernel's neighbour and conntrack limits. It is a drop-in, because an upgrade keeps the unit.
+        # Raises the kernel's neighbour and conntrack limits, and outlives a helper that is killed for memory.
+        # It is a drop-in, because an upgrade keeps the unit.
         mkdir -p /etc/systemd/system/berth.service.d
         printf '%s\n' '[Service]' 'ExecStartPre=-/sbin/modprobe -q nf_conntrack' "ExecStartPre=-$berth __raise-limits" \
-            > /etc/systemd/system/berth.service.d/berth-machine.conf
+            OOMPolicy=continue > /etc/systemd/system/berth.service.d/berth-machine.conf
         # This also reloads the units.
         systemctl --quiet enable berth.service
         systemctl start berth.service || { journalctl --no-pager -o cat -n 5 -u berth.service >&2; exit 1; }
