@@ -19,6 +19,8 @@ info:
     | `local` | nobody | | anyone who can connect |
     | `host` | nobody | nobody: only Berth itself | |
 
+    Of the first two, a host's ordinary users get only the members, their health and the problems.
+
     Ignore unknown fields. Operations marked `x-internal` are between hosts, and are not meant for clients.
 tags:
   - name: store

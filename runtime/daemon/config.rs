@@ -153,6 +153,7 @@ pub(crate) fn build_node_config(flags: &StoreFlags, data_dir: &Path, names: Flag
         election_timeout: Duration::from_millis(flags.election_timeout),
         cors,
         host_whitelist: flags.host_whitelist.clone(),
+        local_users: None,
         metrics_listen: resolve_metrics_addresses(&names.address_flag_name("listen-metrics"), &flags.listen_metrics)?,
         extensive_metrics: v3::has_extensive_metrics(&flags.v3),
         enable_v2: true,

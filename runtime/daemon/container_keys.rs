@@ -7,8 +7,10 @@ use std::path::Path;
 use std::sync::Arc;
 
 use anyhow::Context;
+use berth_access::{LocalUsers, WebPages};
 use berth_cluster::KeyCount;
-use berth_keys_socket::KeysServer;
+use berth_docker_api::ApiConfig;
+use berth_keys_socket::{ConsulPort, KeysServer};
 use berth_node::{Node, NodeConfig};
 use berth_sdk::{EtcdClient, SetOptions};
 use berth_wire::access::CONTAINER_ACCESS_KEY;
@@ -45,19 +47,36 @@ impl EngineStore<'_> {
     }
 }
 
+/// Tells the users of the engine's socket, who may do everything, from the host's others.
+pub(super) fn local_users(api: &ApiConfig) -> anyhow::Result<Arc<LocalUsers>> {
+    let socket_group = berth_docker_api::socket_group_id(api.socket_group.as_deref())?;
+    let users = LocalUsers::new(socket_group).context("opening a netlink socket")?;
+    Ok(Arc::new(users))
+}
+
 /// Binds `--consul-addr`, which the server of the keys sockets serves too.
 pub(super) async fn listen_for_consul(
     settings: &EngineSettings,
-    has_server: bool,
-) -> anyhow::Result<Option<TcpListener>> {
+    api: &ApiConfig,
+    store: Option<&EngineStore<'_>>,
+) -> anyhow::Result<Option<ConsulPort>> {
     let Some(address) = settings.consul_address else {
         return Ok(None);
     };
-    anyhow::ensure!(has_server, "--consul-addr: it needs --store and --container-keys");
+    let store = store.filter(|store| store.has_keys_sockets);
+    let store = store.context("--consul-addr: it needs --store and --container-keys")?;
+
     let listener = TcpListener::bind(address).await;
     let listener = listener.with_context(|| format!("--consul-addr {address}"))?;
     tracing::info!(consul = %listener.local_addr()?, "serving Consul's discovery API");
-    Ok(Some(listener))
+
+    Ok(Some(ConsulPort {
+        listener,
+        local_users: local_users(api)?,
+        web_pages: store
+            .host
+            .map_or_else(|| Ok(WebPages::default()), HostStore::web_pages)?,
+    }))
 }
 
 /// Starts a member. If that creates a store, container access is on in it, even after a crash in between.

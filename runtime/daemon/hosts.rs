@@ -34,6 +34,7 @@ use tokio::sync::watch;
 
 use crate::announcer_manager::AnnouncerManager;
 use crate::config;
+use crate::container_keys;
 use crate::local_engine::InProcessEngine;
 use crate::process_store::InProcessStore;
 use crate::project_sockets::ProjectSockets;
@@ -78,7 +79,8 @@ impl HostStore {
         );
         let pages = Arc::new(ClusterWebUiPages::default());
         let host_pages = Arc::clone(&pages) as Arc<dyn HostInfoHandler>;
-        let process_store = Arc::new(InProcessStore::new(store, socket, host_pages));
+        let local_users = container_keys::local_users(api)?;
+        let process_store = Arc::new(InProcessStore::new(store, socket, local_users, host_pages));
         process_store.start(role).await?;
 
         let address = process_store
@@ -108,6 +110,11 @@ impl HostStore {
             cluster,
             client,
         })
+    }
+
+    /// The sites and host names that the store's port accepts.
+    pub(crate) fn web_pages(&self) -> anyhow::Result<berth_access::WebPages> {
+        Ok(self.process_store.standalone_config()?.web_pages())
     }
 
     /// The path to the store for other callers.

@@ -9,15 +9,14 @@ use std::sync::{Arc, Mutex as StdMutex, OnceLock, PoisonError, Weak};
 use std::time::Duration;
 
 use anyhow::{Context, bail};
-use berth_access::{Connecting, StoreConnector};
+use berth_access::{Connecting, LocalUsers, StoreConnector, WebPages};
 use berth_cluster::{
-    ClusterError, ClusterFuture, ClusterRegistration, DaemonControl, HostFilter, LocalMember, MemberHealth,
-    MemberSettings, MemberState, RelayHandle, StoreBackup, StoreClientControl, StoreControl, StoreFiles, StoreRole,
-    StoreRoleControl,
+    ClusterError, ClusterFuture, ClusterRegistration, DaemonControl, LocalMember, MemberHealth, MemberSettings,
+    MemberState, RelayHandle, StoreBackup, StoreClientControl, StoreControl, StoreFiles, StoreRole, StoreRoleControl,
 };
 use berth_node::{
-    AcceptedHostKeys, GatewayPort, HOST_NOT_ALLOWED_MESSAGE, HostInfoHandler, HostWhitelist, HostsSettings,
-    InitialCluster, Node, NodeConfig, NodeError, OpenedBackup, TlsProtocol, TlsSettings,
+    AcceptedHostKeys, GatewayPort, HostInfoHandler, HostsSettings, InitialCluster, Node, NodeConfig, NodeError,
+    OpenedBackup, TlsProtocol, TlsSettings,
 };
 use berth_services::announce::KeysAtShutdown;
 use berth_wire::access::ClientInfo;
@@ -65,6 +64,7 @@ pub(crate) struct InProcessStore {
     announcer: OnceLock<Arc<AnnouncerManager>>,
     /// Path of the Unix socket for the cluster-wide Docker API, and the Unix group that may use it.
     socket: (PathBuf, Option<String>),
+    local_users: Arc<LocalUsers>,
     pages: Arc<dyn HostInfoHandler>,
     hosts_keys: watch::Sender<AcceptedHostKeys>,
 }
@@ -73,6 +73,7 @@ impl InProcessStore {
     pub(crate) fn new(
         settings: StoreSettings,
         socket: (PathBuf, Option<String>),
+        local_users: Arc<LocalUsers>,
         pages: Arc<dyn HostInfoHandler>,
     ) -> Self {
         Self {
@@ -85,6 +86,7 @@ impl InProcessStore {
             addresses: StdMutex::default(),
             announcer: OnceLock::new(),
             socket,
+            local_users,
             pages,
             hosts_keys: watch::Sender::default(),
         }
@@ -191,7 +193,10 @@ impl InProcessStore {
 
     /// The member's configuration outside a cluster.
     pub(crate) fn standalone_config(&self) -> anyhow::Result<NodeConfig> {
-        self.settings.node.build()
+        Ok(NodeConfig {
+            local_users: Some(Arc::clone(&self.local_users)),
+            ..self.settings.node.build()?
+        })
     }
 
     /// The store member's configuration for this role; `None` if the host only runs a proxy.
@@ -383,14 +388,8 @@ impl StoreClientControl for InProcessStore {
         self.route.set_bypass(relay);
     }
 
-    fn host_filter(&self) -> Result<Option<HostFilter>, ClusterError> {
-        let config = self.standalone_config().map_err(to_cluster_error)?;
-        let list = HostWhitelist::new(&config.host_whitelist);
-        Ok(list.is_enabled().then(|| {
-            HostFilter(Arc::new(move |host| {
-                list.allows(host).then_some(()).ok_or(HOST_NOT_ALLOWED_MESSAGE)
-            }))
-        }))
+    fn web_pages(&self) -> Result<WebPages, ClusterError> {
+        Ok(self.standalone_config().map_err(to_cluster_error)?.web_pages())
     }
 
     fn set_accepted_secrets(&self, accepted: Vec<String>, revokes: bool) {

@@ -233,7 +233,7 @@ async fn start_engine(
         .as_ref()
         .map(|store| StoreLinkResolver::new(store.client.clone(), &registration.prefix, dns.services()));
     let keys = store.as_ref().and_then(|store| store.keys_server(links.as_ref()?));
-    let consul = listen_for_consul(settings, keys.is_some()).await?;
+    let consul = listen_for_consul(settings, &api, store.as_ref()).await?;
     let service_cache = links.as_ref().map(|links| links.services().clone());
     let services = links.map(|links| Arc::new(links) as Arc<dyn RemoteServices>);
 

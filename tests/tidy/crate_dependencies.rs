@@ -11,7 +11,7 @@ use crate::{assert_no_violations, read_repository_file, repository_root};
 /// The workspace crates that each workspace crate may depend on. Every crate must be listed.
 const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("berth-wire", &[]),
-    ("berth-access", &["berth-wire"]),
+    ("berth-access", &["berth-linux", "berth-wire"]),
     ("berth-tls", &["berth-futures", "berth-wire"]),
     (
         "berth-sdk",

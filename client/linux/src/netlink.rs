@@ -4,3 +4,4 @@
 pub mod message;
 pub mod route_lookup;
 pub mod socket;
+pub mod tcp_owner;

@@ -20,6 +20,8 @@ export const CLEARED = 401;
 /** The user's name, Authorization header and v3 token, kept only in memory. */
 let user = null;
 
+const NEEDS_SUDO = 'not permitted for this user of the host, so run "sudo berth ui"';
+
 /** A failed request. `status` is 0 if there was no response; `code` is the keys API error code. */
 export class RequestError extends Error {
   constructor(message, status = 0, code = 0, index = 0) {
@@ -27,9 +29,14 @@ export class RequestError extends Error {
     Object.assign(this, { status, code, index });
   }
 
-  /** Whether signing in as another user might help. */
+  /** Whether another user might be allowed. */
   get isUnauthorized() {
     return this.status === 401;
+  }
+
+  /** Whether that is another user of the host, so that no password helps. */
+  get needsSudo() {
+    return this.message === NEEDS_SUDO;
   }
 }
 
@@ -131,6 +138,9 @@ function parseError(status, text) {
   const isV3Denial = /^etcdserver: (permission denied|user name is empty)/.test(description);
   // The holder of a grant needs another role, not a password.
   if (status === 401 && parsed.cause?.startsWith('person ')) return new RequestError(parsed.cause, 403);
+  if (status === 401 && parsed.cause?.startsWith('local user ')) {
+    return new RequestError(NEEDS_SUDO, 401, parsed.errorCode);
+  }
   if (status === 401 || isV3Denial) return new RequestError('not permitted', 401, parsed.errorCode);
   if (status === 501) return new RequestError('this gateway is read-only', status);
   return new RequestError(description || `HTTP status ${status}`, status, parsed.errorCode, parsed.index);

@@ -42,8 +42,9 @@ function withoutProblems(monitor) {
   const { isChecking, list, listError } = monitor;
   if (isChecking) return { tone: 'dim', title: 'Checking …', detail: '' };
   if (!list) {
-    const signIn = listError?.isUnauthorized && 'hosts and services are not checked: sign in as root to see them';
-    const detail = signIn || `${sizeOf(monitor)} · nothing else is checked`;
+    const remedy = listError?.needsSudo ? 'run "sudo berth ui"' : 'sign in as root';
+    const refusal = listError?.isUnauthorized && `hosts and services are not checked: ${remedy} to see them`;
+    const detail = refusal || `${sizeOf(monitor)} · nothing else is checked`;
     return { tone: 'dim', title: 'The store is healthy', detail };
   }
   const notes = (list.notes ?? []).map((note) => firstClause(note.message)).join(', and ');

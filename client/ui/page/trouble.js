@@ -2,10 +2,11 @@
 
 import { el } from './dom.js';
 
-/** An error message, with a sign-in button if the request was unauthorized. */
+/** An error message, with a sign-in button if a login could help. */
 export function errorNotice(text, error) {
   const signIn = () => document.getElementById('user').click();
-  const button = error?.isUnauthorized && el('button', { type: 'button', onclick: signIn }, 'Sign in');
+  const needsLogin = error?.isUnauthorized && !error.needsSudo;
+  const button = needsLogin && el('button', { type: 'button', onclick: signIn }, 'Sign in');
   const message = error ? `${error.heading ?? text}: ${error.message}. ` : text;
   return el('p', { class: 'notice bad', role: 'alert' }, message, button);
 }

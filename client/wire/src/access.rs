@@ -42,6 +42,13 @@ pub enum Identity {
     Container(KeyScope),
 }
 
+/// An ordinary user of a host: neither root, nor the daemon's user, nor in the group of the engine's socket.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LocalUser {
+    /// `None` if the kernel did not name the user, as for a socket that has closed already.
+    pub uid: Option<u32>,
+}
+
 /// The name and role of a grant.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Person {
@@ -119,6 +126,9 @@ pub struct ClientInfo {
     pub url: String,
     /// The client's address, if it has one.
     pub address: Option<IpAddr>,
+    /// Set by a gateway for an ordinary user of its machine, who can still log in as one of the store's users.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub local_user: Option<LocalUser>,
 }
 
 impl ClientInfo {
@@ -137,7 +147,7 @@ impl ClientInfo {
         Self {
             identity: Identity::Container(scope),
             url: KEYS_URL.to_owned(),
-            address: None,
+            ..Self::default()
         }
     }
 }

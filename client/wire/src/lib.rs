@@ -93,3 +93,4 @@ pub mod typed;
 pub mod verbatim;
 #[doc(hidden)]
 pub mod volume_names;
+pub mod web;

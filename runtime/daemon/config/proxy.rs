@@ -64,6 +64,7 @@ fn base_config(args: &ProxyArgs, tls: ProxyTls, names: FlagStyle) -> anyhow::Res
             dns_server: args.dns_server,
         }),
         discovery: given(&args.discovery).map(|url| (url, given(&args.discovery_proxy))),
+        host_whitelist: args.host_whitelist.clone(),
         read_only: args.read_only,
         failure_wait: millis(args.failure_wait),
         refresh_interval: millis(args.refresh_interval),
@@ -100,6 +101,7 @@ pub(crate) fn fallback_config(node: &NodeConfig) -> anyhow::Result<ProxyConfig> 
         listen: node.client_listen.clone(),
         listen_tls: tls.client_listen.clone(),
         discovery: node.discovery.clone().map(|url| (url, node.discovery_proxy.clone())),
+        host_whitelist: node.host_whitelist.clone(),
         state_file: Some(state_file(&node.data_dir)),
         ..settings
     })
@@ -233,6 +235,7 @@ pub(crate) fn from_etcd_flags(parsed: &ParsedFlags, data_dir: &Path) -> Result<P
     let args = ProxyArgs {
         listen_client,
         read_only: parsed.get("proxy") == Some("readonly"),
+        host_whitelist: store.host_whitelist.clone(),
         ..parsed.proxy_flags()?
     };
     let settings =

@@ -1,9 +1,12 @@
-//! What the store, the engine and the cluster share about callers: the path to the store, the container behind a
-//! socket, and the audit log.
+//! What the store, the engine and the cluster share about callers: the path to the store, the container, user or
+//! web page behind a connection, and the audit log.
 #![forbid(unsafe_code)]
 
 pub mod audit;
 mod container;
+mod local_users;
+mod machine_names;
+mod web_pages;
 
 use std::fmt::Debug;
 use std::io;
@@ -14,8 +17,10 @@ use berth_wire::access::ClientInfo;
 use berth_wire::message::Remedy;
 use tokio::net::UnixStream;
 
-pub use berth_wire::access::{CallingContainer, LocalEngine};
+pub use berth_wire::access::{CallingContainer, LocalEngine, LocalUser};
 pub use container::{KeysSocketServer, MaintenanceRequest, OwnPorts, SelfRegistrations};
+pub use local_users::{LocalUsers, PortCaller};
+pub use web_pages::{Arrival, WebPageError, WebPages};
 
 /// The command that creates a grant, for a caller whose own access does not suffice. `role` may be a placeholder.
 #[must_use]

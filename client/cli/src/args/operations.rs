@@ -116,6 +116,10 @@ pub struct ProxyArgs {
         default_value_t = 30_000
     )]
     pub refresh_interval: u64,
+    /// Host header values that non-TLS requests may have; * allows all. Unset, loopback may use only addresses and this
+    /// machine's names
+    #[arg(long, env = "BERTH_HOST_WHITELIST", value_name = "HOST[,..]", value_delimiter = ',')]
+    pub host_whitelist: Vec<String>,
     /// Timeout for connecting to a member, in milliseconds
     #[arg(
         long,

@@ -171,10 +171,11 @@ pub struct StoreFlags {
     pub memory_budget: Option<u64>,
     #[command(flatten)]
     pub v3: V3Flags,
-    /// Allowed CORS origins, comma-separated; * for all
+    /// Other sites whose pages may use the store, comma-separated; * for all
     #[arg(long, env, value_name = "ORIGIN[,..]", default_value = "", help_heading = "Store")]
     pub cors: String,
-    /// Allowed Host header values for non-TLS requests; others are rejected. Unset or * allows all
+    /// Host header values that non-TLS requests may have; * allows all. Unset, loopback may use only addresses and this
+    /// machine's names
     #[arg(long, env, value_name = "HOST[,..]", value_delimiter = ',', help_heading = "Store")]
     pub host_whitelist: Vec<String>,
     /// Additional addresses that serve only /metrics and the health probes; https:// uses the client TLS settings

@@ -5,8 +5,9 @@
 
 use std::io;
 
+use berth_wire::web::Initiator;
 use hyper::HeaderMap;
-use hyper::header::{HOST, ORIGIN};
+use hyper::header::{HOST, HeaderValue};
 use ring::digest::{SHA256, digest};
 
 use crate::random;
@@ -55,13 +56,8 @@ impl Gate {
         if digest(&SHA256, token.as_bytes()).as_ref() != digest(&SHA256, self.token.as_bytes()).as_ref() {
             return Err("the token is missing or outdated: open the address that `berth ui` has printed");
         }
-        let own = format!("http://{host}");
-        let has_other_origin = headers
-            .get(ORIGIN)
-            .is_some_and(|origin| origin.as_bytes() != own.as_bytes());
-        let site = headers.get("sec-fetch-site");
-        let is_cross_site = site.is_some_and(|site| site != "same-origin" && site != "none");
-        if has_other_origin || is_cross_site && rest != PAGE {
+        let initiator = Initiator::of(|name| headers.get(name).map(HeaderValue::as_bytes));
+        if initiator == Initiator::OtherSite || initiator == Initiator::Link && rest != PAGE {
             return Err("requests from other sites are rejected");
         }
         Ok(if rest.is_empty() { "/" } else { rest })
@@ -70,8 +66,6 @@ impl Gate {
 
 #[cfg(test)]
 mod tests {
-    use hyper::header::HeaderValue;
-
     use super::*;
 
     #[test]
@@ -99,7 +93,7 @@ mod tests {
             ("/TOKEN/v2/keys/a", ("sec-fetch-site", "same-site"), None),
         ] {
             let mut headers = HeaderMap::new();
-            for (name, value) in [own, header] {
+            for (name, value) in [own, ("sec-fetch-mode", "navigate"), header] {
                 headers.insert(name, HeaderValue::from_static(value));
             }
             let path = path.replace("TOKEN", &gate.token).replace("OTHER", &other.token);

@@ -1,6 +1,6 @@
 //! Looks up the kernel's route to an address without sending packets.
 
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr};
 
 use super::message::{Message, find_attribute, read_string, read_u32};
 use super::socket::{Family, Reply, Socket};
@@ -16,7 +16,8 @@ const IFLA_LINKINFO: u16 = 18;
 const IFLA_INFO_KIND: u16 = 1;
 const RTA_OIF: u16 = 4;
 const RTA_GATEWAY: u16 = 5;
-const AF_INET: u8 = 2;
+pub(super) const AF_INET: u8 = 2;
+pub(super) const AF_INET6: u8 = 10;
 /// Requests the matching routing table entry with its prefix, instead of the resolved route.
 const RTM_F_FIB_MATCH: u32 = 0x2000;
 /// Marks a route that the kernel created for a directly connected subnet.
@@ -45,7 +46,7 @@ pub enum RouteKind {
 pub fn routes_to(addresses: &[Ipv4Addr]) -> std::io::Result<Vec<RouteKind>> {
     let mut socket = Socket::open(Family::Route)?;
     let routes = addresses.iter().map(|address| {
-        match socket.get(lookup_request(*address)) {
+        match socket.get(lookup_request((*address).into())) {
             Ok(replies) => {
                 let found = replies.iter().find_map(parse_route);
                 let Some((route, interface)) = found else {
@@ -66,7 +67,10 @@ pub fn routes_to(addresses: &[Ipv4Addr]) -> std::io::Result<Vec<RouteKind>> {
 /// route.
 #[must_use]
 pub fn policy_table_for(address: Ipv4Addr) -> Option<u32> {
-    let replies = Socket::open(Family::Route).ok()?.get(lookup_request(address)).ok()?;
+    let replies = Socket::open(Family::Route)
+        .ok()?
+        .get(lookup_request(address.into()))
+        .ok()?;
     let table = read_u32(find_attribute(replies.first()?.payload.get(12..)?, libc::RTA_TABLE)?, 0)?;
     (![libc::RT_TABLE_MAIN, libc::RT_TABLE_LOCAL]
         .map(u32::from)
@@ -74,13 +78,30 @@ pub fn policy_table_for(address: Ipv4Addr) -> Option<u32> {
     .then_some(table)
 }
 
-fn lookup_request(address: Ipv4Addr) -> Message {
+/// Whether the address is assigned to this host. `socket` is of [`Family::Route`].
+pub(super) fn is_local(socket: &mut Socket, address: IpAddr) -> std::io::Result<bool> {
+    match socket.get(lookup_request(address)) {
+        Ok(replies) => Ok(matches!(
+            replies.iter().find_map(parse_route),
+            Some((RouteKind::Local, _))
+        )),
+        Err(error) if is_unroutable(&error) => Ok(false),
+        Err(error) => Err(error),
+    }
+}
+
+fn lookup_request(address: IpAddr) -> Message {
+    let (family, prefix_bits, octets) = match address {
+        IpAddr::V4(address) => (AF_INET, 32, address.octets().to_vec()),
+        IpAddr::V6(address) => (AF_INET6, 128, address.octets().to_vec()),
+    };
+
     let mut fixed = [0; 12];
-    (fixed[0], fixed[1]) = (AF_INET, 32);
+    (fixed[0], fixed[1]) = (family, prefix_bits);
     fixed[8..12].copy_from_slice(&(RTM_F_FIB_MATCH | libc::RTM_F_LOOKUP_TABLE).to_ne_bytes());
     Message::new(RTM_GETROUTE, 0)
         .fixed_header(&fixed)
-        .attribute(RTA_DST, &address.octets())
+        .attribute(RTA_DST, &octets)
 }
 
 fn is_unroutable(error: &std::io::Error) -> bool {

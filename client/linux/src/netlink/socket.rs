@@ -50,6 +50,8 @@ pub enum Family {
     Netfilter,
     /// `NETLINK_GENERIC`: families that are found by name, such as WireGuard.
     Generic,
+    /// `NETLINK_SOCK_DIAG`: the sockets of all processes.
+    SocketDiagnostics,
 }
 
 /// One message of a netlink response.
@@ -76,6 +78,7 @@ impl Socket {
             Family::Route => None,
             Family::Netfilter => Some(netlink::NETFILTER),
             Family::Generic => Some(netlink::GENERIC),
+            Family::SocketDiagnostics => Some(netlink::SOCK_DIAG),
         };
         let fd = socket_with(AddressFamily::NETLINK, SocketType::RAW, SocketFlags::CLOEXEC, protocol)?;
         sockopt::set_socket_timeout(&fd, sockopt::Timeout::Recv, Some(RESPONSE_TIMEOUT))?;

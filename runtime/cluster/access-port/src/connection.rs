@@ -68,6 +68,7 @@ impl Server {
             identity: Identity::Anonymous,
             url: format!("https://{}", SocketAddr::new(local.ip().to_canonical(), local.port())),
             address: Some(socket.peer_addr()?.ip().to_canonical()),
+            local_user: None,
         };
 
         let admitting = timeout(HANDSHAKE_TIMEOUT, async {

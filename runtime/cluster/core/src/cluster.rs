@@ -596,7 +596,7 @@ impl Cluster {
             Arc::clone(&transport),
             own.peers.clone(),
             Arc::clone(&secret_header),
-            self.store_control.host_filter()?,
+            self.store_control.web_pages()?,
         )?);
 
         // A host without a running store member reaches the store through a relay to the members. That includes a

@@ -84,4 +84,4 @@ pub use router::variants::BaseImage;
 pub use secrets::detach_task_files;
 #[cfg(any(test, fuzzing))]
 pub use transport::fuzz::check as fuzz_transport;
-pub use transport::relay::{HostFilter, RelayHandle, in_process_client};
+pub use transport::relay::{RelayHandle, in_process_client};

@@ -22,5 +22,5 @@ pub use daemon::Daemon;
 pub use error::DaemonError;
 pub use front::{FRONT_PROCESS_ARG, run as run_front};
 pub use http::{host_constraint_attributes, write_build_info};
-pub use socket::bind as bind_socket;
+pub use socket::{bind as bind_socket, group_id as socket_group_id};
 pub use tls::TlsError;

@@ -85,6 +85,17 @@ pub async fn bind(path: &Path, group: Option<&str>) -> Result<UnixListener, Daem
     }
 }
 
+/// The ID of the group that may use the socket: the given one, or else Docker's if that exists.
+///
+/// # Errors
+/// If the given group does not exist.
+pub fn group_id(group: Option<&str>) -> Result<Option<u32>, DaemonError> {
+    match group {
+        Some(name) => find_group(name).map(Some),
+        None => Ok(find_group(DEFAULT_GROUP).ok()),
+    }
+}
+
 /// Wraps an error of `action` on the socket at `path`.
 fn path_error(path: &Path, action: &'static str) -> impl FnOnce(io::Error) -> DaemonError {
     move |source| DaemonError::Path {
@@ -97,10 +108,7 @@ fn path_error(path: &Path, action: &'static str) -> impl FnOnce(io::Error) -> Da
 /// One attempt of [`bind`].
 fn try_bind(path: &Path, group: Option<&str>) -> Result<UnixListener, DaemonError> {
     let failed = |action| path_error(path, action);
-    let gid = match group {
-        Some(name) => Some(find_group(name)?),
-        None => find_group(DEFAULT_GROUP).ok(),
-    };
+    let gid = group_id(group)?;
 
     if let Some(directory) = path.parent() {
         std::fs::create_dir_all(directory).map_err(failed("creating the socket directory"))?;

@@ -35,6 +35,7 @@ use crate::register::read_body;
 use crate::response::{KeysError, Response, full};
 pub(crate) use answers::Answers;
 pub(crate) use checks::run_checks;
+pub use host_port::ConsulPort;
 pub(crate) use host_port::serve_host;
 pub(crate) use kv::KeyValues;
 use lists::{List, StateFilter};

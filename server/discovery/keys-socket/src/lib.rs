@@ -43,6 +43,7 @@ use berth_wire::registration::Registrations;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
+pub use crate::consul::ConsulPort;
 use caller::{Caller, Host};
 #[cfg(any(test, fuzzing))]
 pub use fuzz::check as fuzz_keys_socket;
@@ -76,10 +77,10 @@ impl KeysServer {
     }
 
     /// Starts to respond, once the cache is ready. Programs on the host read Consul's API at `consul`.
-    pub fn start(&self, consul: Option<tokio::net::TcpListener>) {
+    pub fn start(&self, consul: Option<ConsulPort>) {
         let (host, mut tasks) = (Arc::clone(&self.host), lock(&self.tasks));
-        if let Some(listener) = consul {
-            tasks.spawn(boxed(consul::serve_host(Arc::clone(&host), listener)));
+        if let Some(port) = consul {
+            tasks.spawn(boxed(consul::serve_host(Arc::clone(&host), port)));
         }
         tasks.spawn(boxed(async move {
             host.services.wait_until_ready().await;

@@ -66,6 +66,23 @@ impl Leases {
         attached.filter_map(|(number, key)| Some((key, self.by_number.get(number)?.key.as_ref()?)))
     }
 
+    /// Whether a key in one of `directories` is attached to the lease that `key`, or a key below it, represents.
+    pub(crate) fn holds_keys_in(&self, key: &Key, directories: &[Key]) -> bool {
+        let has_key_in = |number: LeaseNumber, directory: &Key| {
+            // A key such as `/a-b` sorts between `/a` and `/a/b`.
+            let following = self.attached.range((number, directory.clone())..);
+            let mut namesakes =
+                following.take_while(|(on, key)| *on == number && key.as_bytes().starts_with(directory.as_bytes()));
+            namesakes.any(|(_, key)| directory.is_ancestor_of(key))
+        };
+
+        let leases = self.by_key.range(key.clone()..);
+        leases
+            .take_while(|(lease, _)| lease.as_bytes().starts_with(key.as_bytes()))
+            .filter(|(lease, _)| *lease == key || key.is_ancestor_of(lease))
+            .any(|(_, number)| directories.iter().any(|directory| has_key_in(*number, directory)))
+    }
+
     /// The next key to delete because the lease it is attached to has expired or been revoked.
     pub(crate) fn next_key_to_expire(&self) -> Option<&Key> {
         self.first_attached_key(*self.revoked.get_min()?)

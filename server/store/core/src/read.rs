@@ -185,6 +185,11 @@ impl View {
         self.leases.key_of(self.tree.get(key)?)
     }
 
+    /// Whether removing `key` would revoke a v2 lease with keys in one of `directories`.
+    pub fn is_lease_of_keys_in(&self, key: &Key, directories: &[Key]) -> bool {
+        self.leases.holds_keys_in(key, directories)
+    }
+
     /// The keys that are attached to a v2 lease below `directory`.
     pub fn keys_leased_below<'a>(&'a self, directory: &'a Key) -> impl Iterator<Item = &'a Key> {
         let attachments = self.leases.attachments();

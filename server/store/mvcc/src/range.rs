@@ -1,5 +1,6 @@
 //! Range reads, at the current or a past revision.
 
+use crate::hidden::HiddenKeys;
 use crate::keyspace::Keyspace;
 use crate::span::{LiveKeys, Span};
 use crate::version::Version;
@@ -44,6 +45,7 @@ pub struct RangeResult {
 #[derive(Clone, Debug)]
 struct RangeCursor {
     live: LiveKeys,
+    hidden: HiddenKeys,
     after: Bytes,
     remaining: usize,
 }
@@ -67,6 +69,7 @@ impl RangeResult {
             && let Some(rest) = &mut self.rest
         {
             let next = rest.live.iter_from(Bound::Excluded(&rest.after[..]));
+            let next = next.filter(|version| !rest.hidden.contains(version.key()));
             self.buffered
                 .extend(next.take(rest.remaining.min(KEYS_PER_BATCH)).cloned());
             rest.remaining -= self.buffered.len();
@@ -135,6 +138,11 @@ impl Keyspace {
 
     /// Reads a range that [`crate::check_range`] has validated.
     pub fn range(&self, range: &RangeRequest) -> Result<RangeResult, Error> {
+        self.range_without(range, HiddenKeys::default())
+    }
+
+    /// Like [`Keyspace::range`], as if the `hidden` keys did not exist.
+    pub fn range_without(&self, range: &RangeRequest, hidden: HiddenKeys) -> Result<RangeResult, Error> {
         self.check_revision(range.revision)?;
         let span = Span::new(&range.key, &range.range_end);
 
@@ -146,7 +154,11 @@ impl Keyspace {
             Cow::Owned(self.history.rewind(range.revision, &self.live, span))
         };
 
-        let count = span.versions_in(&live).count();
+        let visible = || {
+            span.versions_in(&live)
+                .filter(|version| !hidden.contains(version.key()))
+        };
+        let count = visible().count();
         let mut result = RangeResult {
             count: i64::try_from(count).unwrap_or(i64::MAX),
             keys_only: range.keys_only,
@@ -168,11 +180,7 @@ impl Keyspace {
         if is_plain_scan(range) {
             let result_len = count.min(limit);
             result.more = count > limit;
-            result.buffered = span
-                .versions_in(&live)
-                .take(result_len.min(KEYS_PER_BATCH))
-                .cloned()
-                .collect();
+            result.buffered = visible().take(result_len.min(KEYS_PER_BATCH)).cloned().collect();
             if result_len > KEYS_PER_BATCH
                 && let Some(last) = result.buffered.back()
             {
@@ -180,15 +188,13 @@ impl Keyspace {
                     after: Bytes::copy_from_slice(last.key()),
                     remaining: result_len - KEYS_PER_BATCH,
                     live: live.into_owned(),
+                    hidden,
                 });
             }
             return Ok(result);
         }
 
-        let mut versions: Vec<&Version> = span
-            .versions_in(&live)
-            .filter(|version| passes_filters(range, version))
-            .collect();
+        let mut versions: Vec<&Version> = visible().filter(|version| passes_filters(range, version)).collect();
         if sorts_by_value(range) {
             // Sorting compares each value about log2(count) times.
             let bytes: u64 = versions.iter().map(|version| version.bytes()).sum();

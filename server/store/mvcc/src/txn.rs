@@ -1,6 +1,7 @@
 //! Transactions: evaluate comparisons against the state before any write, check for all errors, then write. A
 //! standalone put or delete also runs as a transaction.
 
+use crate::hidden::HiddenKeys;
 use crate::keyspace::{Keyspace, PendingRevision};
 use crate::span::Span;
 use crate::version::{Version, VersionFields};
@@ -21,6 +22,8 @@ pub struct TxnOutcome {
     pub succeeded: bool,
     /// For each executed operation: the keyspace revision after it ran, and its result.
     pub results: Vec<(i64, OpResult)>,
+    /// What its range reads leave out.
+    hidden: HiddenKeys,
 }
 
 /// The result of one operation in a transaction.
@@ -107,6 +110,7 @@ impl Keyspace {
         TxnOutcome {
             succeeded: plan.succeeded,
             results,
+            hidden: HiddenKeys::default(),
         }
     }
 
@@ -166,6 +170,16 @@ fn compare_matches(compare: &Compare, version: Option<&Version>) -> bool {
 }
 
 impl TxnOutcome {
+    /// Leaves these keys out of the range reads, at any depth.
+    pub fn hide(&mut self, hidden: HiddenKeys) {
+        self.hidden = hidden;
+        for (_, result) in &mut self.results {
+            if let OpResult::Txn(nested) = result {
+                nested.hide(hidden);
+            }
+        }
+    }
+
     /// Whether [`TxnOutcome::response`] is cheap, taking only microseconds.
     pub fn is_cheap(&self) -> bool {
         self.results.iter().all(|(_, result)| match result {
@@ -181,7 +195,7 @@ impl TxnOutcome {
     pub fn response_bytes(&self, steps: &mut u64) -> Result<u64, Error> {
         let bytes = self.results.iter().map(|(_, result)| match result {
             OpResult::Range(read) => {
-                let range = read.0.range(&read.1)?;
+                let range = read.0.range_without(&read.1, self.hidden)?;
                 *steps = steps.checked_sub(range.steps).ok_or(Error::TooMuchWork)?;
                 Ok(range.bytes())
             }
@@ -199,7 +213,7 @@ impl TxnOutcome {
                 revision,
                 ..ResponseHeader::default()
             };
-            result.response(header)
+            result.response(header, self.hidden)
         });
         Ok(TxnResponse {
             header: Some(header),
@@ -210,11 +224,11 @@ impl TxnOutcome {
 }
 
 impl OpResult {
-    fn response(self, header: ResponseHeader) -> Result<ResponseOp, Error> {
+    fn response(self, header: ResponseHeader, hidden: HiddenKeys) -> Result<ResponseOp, Error> {
         let mut response = ResponseOp::default();
         match self {
             OpResult::Range(read) => {
-                response.response_range = Some(Box::new(read.0.range(&read.1)?.response(header)));
+                response.response_range = Some(Box::new(read.0.range_without(&read.1, hidden)?.response(header)));
             }
             OpResult::Put(previous) => {
                 response.response_put = Some(Box::new(PutResponse {

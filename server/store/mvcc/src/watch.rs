@@ -7,6 +7,7 @@ mod idle;
 mod index;
 mod summary;
 
+use crate::hidden::HiddenKeys;
 use crate::history::Change;
 use crate::keyspace::Keyspace;
 use crate::span::Span;
@@ -84,6 +85,22 @@ pub struct Batch {
     pub more: bool,
     /// How many watches received the most recent change to this watch's key range; 0 if this watch is lagging.
     pub fanout: usize,
+}
+
+impl Batch {
+    /// Removes the changes of hidden keys. A batch without any stays shared with the other watches.
+    pub fn omit(&mut self, hidden: HiddenKeys) {
+        let is_hidden = |change: &Change| hidden.contains(change.version.key());
+        if !hidden.is_empty() && self.changes.iter().any(is_hidden) {
+            self.changes = self
+                .changes
+                .iter()
+                .filter(|change| !is_hidden(change))
+                .cloned()
+                .collect();
+            self.bytes = self.changes.iter().map(Change::bytes).sum();
+        }
+    }
 }
 
 /// A compaction at this revision removed changes that the watch had not received.

@@ -15,10 +15,9 @@ use crate::backup::MAX_CONCURRENT_BACKUPS;
 use crate::budget::{MEMORY_WAIT_TIMEOUT, Permit, Pool};
 use crate::config::{HostInfoHandler, LogLevelCallback, NodeConfig};
 use crate::handle::{AdmissionError, Handle};
-use crate::http::cors::Cors;
-use crate::http::host_whitelist::HostWhitelist;
 use crate::keys_render;
 use crate::member_health::Health;
+use berth_access::{LocalUsers, WebPages};
 use berth_replica::Role;
 use berth_tls::CertificateExpiry;
 use berth_wire::problems::ProblemList;
@@ -47,8 +46,8 @@ pub(crate) struct AppState {
     pub(crate) member_id: String,
     pub(crate) cluster_id: HeaderValue,
     pub(crate) started: time::OffsetDateTime,
-    pub(crate) cors: Cors,
-    pub(crate) host_whitelist: HostWhitelist,
+    pub(crate) web_pages: WebPages,
+    pub(crate) local_users: Option<Arc<LocalUsers>>,
     pub(crate) set_log_level: Option<LogLevelCallback>,
     pub(crate) extra_metrics: Option<fn(&mut Page)>,
     pub(crate) extensive_metrics: bool,
@@ -110,8 +109,8 @@ impl AppState {
             member_id: format!("{:x}", handle.identity.member),
             // Hexadecimal digits are always a valid header value, so the fallback is never used.
             cluster_id: HeaderValue::from_str(&cluster_id).unwrap_or(HeaderValue::from_static("0")),
-            cors: Cors::new(&config.cors),
-            host_whitelist: HostWhitelist::new(&config.host_whitelist),
+            web_pages: config.web_pages(),
+            local_users: config.local_users.clone(),
             set_log_level: config.set_log_level.clone(),
             extra_metrics: config.extra_metrics,
             started: keys_render::datetime_from_ms(crate::clock::unix_time_ms()),

@@ -2,7 +2,7 @@
 //! those hold with authentication disabled too.
 
 use crate::budget::ConnectionClass;
-use berth_access::{audit, grant_remedy};
+use berth_access::{Arrival, LocalUser, PortCaller, audit, grant_remedy};
 use berth_etcd3::auth::{Permission, PermissionType};
 use berth_etcd3::kv::prefix_end;
 use berth_mvcc::Span;
@@ -35,6 +35,9 @@ pub(crate) struct Client {
     /// The v3 keys of a container or a read-only person.
     ranges: Vec<Permission>,
     limits: Option<Arc<ContainerLimits>>,
+    pub(crate) arrival: Arrival,
+    /// Set at a host's own client port, unless the client has shown a certificate.
+    caller: Option<PortCaller>,
 }
 
 /// A client that may use only some routes and methods.
@@ -77,6 +80,7 @@ impl ConnectedContainers {
 }
 
 impl Client {
+    /// The client of a connection that a host has accepted and identified.
     pub(crate) fn new(info: ClientInfo, containers: &ConnectedContainers) -> Client {
         let (ranges, limits) = match &info.identity {
             Identity::Container(scope) => {
@@ -99,7 +103,53 @@ impl Client {
             }
             Identity::Anonymous | Identity::Host | Identity::Certified(_) => (Vec::new(), None),
         };
-        Client { info, ranges, limits }
+
+        // A gateway has checked the names that its own loopback may use, which differ from this machine's.
+        let has_tls = info.url.starts_with("https:");
+        let arrival = if has_tls { Arrival::Tls } else { Arrival::Network };
+        Client {
+            info,
+            ranges,
+            limits,
+            arrival,
+            caller: None,
+        }
+    }
+
+    /// The client of a socket that this process has accepted, before any TLS handshake.
+    pub(crate) fn accepted(info: ClientInfo, arrival: Arrival, caller: Option<PortCaller>) -> Client {
+        Client {
+            info,
+            arrival,
+            caller,
+            ..Client::default()
+        }
+    }
+
+    /// The client after its handshake. A certificate means what it means in etcd, whichever user presents it.
+    pub(crate) fn after_handshake(mut self, identity: Identity, has_certificate: bool) -> Client {
+        self.info.identity = identity;
+        self.caller.take_if(|_| has_certificate);
+        self
+    }
+
+    /// All that a gateway knows about its client, for the member that serves it.
+    pub(crate) fn into_forwarded(self) -> ClientInfo {
+        ClientInfo {
+            local_user: self.ordinary_user(),
+            ..self.info
+        }
+    }
+
+    /// Whether [`Client::ordinary_user`] can return one. This costs nothing.
+    pub(crate) fn may_be_ordinary_user(&self) -> bool {
+        self.info.local_user.is_some() || self.caller.is_some()
+    }
+
+    /// The ordinary user of a host who has opened the connection. The first call asks the kernel, so call it only for
+    /// a request that such a user may not make.
+    pub(crate) fn ordinary_user(&self) -> Option<LocalUser> {
+        self.info.local_user.or_else(|| self.caller.as_ref()?.ordinary_user())
     }
 
     pub(crate) fn restricted(&self) -> Option<Restricted> {
@@ -114,9 +164,9 @@ impl Client {
         matches!(self.info.identity, Identity::Person(_))
     }
 
-    /// Whether a web page could have opened the connection by DNS rebinding.
-    pub(crate) fn needs_host_check(&self) -> bool {
-        self.info.identity == Identity::Anonymous && !self.info.url.starts_with("https:")
+    /// Whether the connection alone says who is calling, so that no web page can be behind it unnoticed.
+    pub(crate) fn is_identified(&self) -> bool {
+        self.info.identity != Identity::Anonymous
     }
 
     pub(crate) fn connection_class(&self) -> ConnectionClass {
@@ -181,7 +231,16 @@ impl Client {
                 "person {name:?}: the role {role} cannot {what}. That needs another grant: {}",
                 grant_remedy("admin")
             ),
-            Identity::Anonymous | Identity::Host | Identity::Certified(_) => message!("no role may {what}"),
+            Identity::Anonymous | Identity::Host | Identity::Certified(_) => match self.ordinary_user() {
+                Some(LocalUser { uid: Some(uid) }) => message!(
+                    "local user {uid}: cannot {what}: only root and the group of the engine's socket may, so use sudo"
+                ),
+                Some(LocalUser { uid: None }) => message!(
+                    "local user of an unknown ID: cannot {what}: its socket is closed, is bound to an interface or went \
+                     through a NAT, or the kernel lacks the module tcp_diag"
+                ),
+                None => message!("no role may {what}"),
+            },
         }
     }
 
@@ -235,8 +294,12 @@ impl Client {
     pub(crate) fn audit_denial(&self, user: Option<&str>, action: &str, object: &[u8], cause: &str) {
         let object = String::from_utf8_lossy(object);
         let mut request = audit::Request::new(&self.info, action, &object);
-        if let Some(user) = user {
-            request.who = ("user", user);
+        let uid = self.ordinary_user().and_then(|user| Some(user.uid?.to_string()));
+        if let Some(who) = user
+            .map(|user| ("user", user))
+            .or(uid.as_deref().map(|uid| ("uid", uid)))
+        {
+            request.who = who;
         }
         request.log_denial(cause);
     }

@@ -4,6 +4,7 @@ use crate::budget::MemoryShares;
 use crate::error::BootstrapError;
 use crate::member_health::Health;
 use crate::tls::NodeTls;
+use berth_access::{LocalUsers, WebPages};
 use berth_dns_protocol::SrvDiscovery;
 use berth_wire::problems::ProblemList;
 use berth_wire::prometheus::Page;
@@ -49,8 +50,11 @@ pub struct NodeConfig {
     pub election_timeout: Duration,
     /// Allowed CORS origins: `SCHEME://HOST[:PORT]`, or `*` for all. If empty, no CORS headers are sent.
     pub cors: Vec<String>,
-    /// Allowed `Host` header values for plaintext requests, to prevent DNS rebinding. Empty or `*` allows all.
+    /// Allowed `Host` header values for plaintext requests, or `*` for all. If empty, loopback may use those that no
+    /// other site can have, and other machines any.
     pub host_whitelist: Vec<String>,
+    /// Set if the store holds a host's containers' keys, which its ordinary users then do not get.
+    pub local_users: Option<Arc<LocalUsers>>,
     /// Addresses that serve only `/metrics` and the probes; `true` enables TLS with the client-facing settings.
     pub metrics_listen: Vec<(SocketAddr, bool)>,
     /// Adds the latency histogram of each v3 method to `/metrics`.
@@ -137,6 +141,7 @@ impl NodeConfig {
             election_timeout: Duration::from_secs(1),
             cors: Vec::new(),
             host_whitelist: Vec::new(),
+            local_users: None,
             metrics_listen: Vec::new(),
             extensive_metrics: false,
             enable_v2: true,
@@ -151,6 +156,12 @@ impl NodeConfig {
             pages: None,
             own_problems: None,
         }
+    }
+
+    /// The sites and host names that the client port accepts.
+    #[must_use]
+    pub fn web_pages(&self) -> WebPages {
+        WebPages::new(&self.cors, &self.host_whitelist, &self.advertise_client_urls)
     }
 }
 

@@ -7,6 +7,7 @@ use crate::error::NodeError;
 use crate::listen::{BoundListener, Listener, listen};
 use crate::tls::Tls;
 use crate::tls_setup;
+use berth_access::LocalUsers;
 use berth_futures::boxed;
 use berth_wire::access::ClientInfo;
 use futures_util::future::BoxFuture;
@@ -32,6 +33,7 @@ struct Acceptor {
     forward: Box<Forward>,
     slots: Arc<Semaphore>,
     address_limit: Arc<AddressLimit>,
+    local_users: Option<Arc<LocalUsers>>,
 }
 
 impl GatewayPort {
@@ -54,6 +56,7 @@ impl GatewayPort {
             forward: Box::new(move |stream, client| Box::pin(forward(stream, client))),
             slots: Arc::new(Semaphore::new(slots)),
             address_limit: Arc::new(AddressLimit::new(config.clients.connections_per_address)),
+            local_users: config.local_users.clone(),
         });
         let accept = |(listener, secure)| Arc::clone(&acceptor).accept(listener, tls.clone().filter(|_| secure));
         Ok(GatewayPort(
@@ -91,15 +94,19 @@ impl Acceptor {
     }
 
     async fn serve(self: Arc<Self>, socket: TcpStream, peer: SocketAddr, tls: Option<Arc<Tls>>) {
-        let Some(client) = prepare_socket(&socket, peer, tls.is_some()) else {
+        let Some(client) = prepare_socket(&socket, peer, tls.is_some(), self.local_users.as_ref()) else {
             return;
         };
         let Some(tls) = tls else {
-            return (self.forward)(Box::new(socket), client).await;
+            return (self.forward)(Box::new(socket), client.into_forwarded()).await;
         };
         // A failed handshake has already been logged and reported to the client.
         if let Ok(stream) = Box::pin(tls.accept(socket)).await {
-            let forward = |stream, identity| (self.forward)(Box::new(stream), ClientInfo { identity, ..client });
+            let has_certificate = stream.get_ref().1.peer_certificates().is_some();
+            let forward = |stream, identity| {
+                let client = client.after_handshake(identity, has_certificate);
+                (self.forward)(Box::new(stream), client.into_forwarded())
+            };
             Box::pin(tls.serve_until_revoked(stream, forward)).await;
         }
     }

@@ -1,9 +1,8 @@
-//! HTTP plumbing shared by all APIs: sockets, timeouts, paths, forms, dates, CORS and the host whitelist.
+//! HTTP plumbing shared by all APIs: sockets, timeouts, paths, forms, dates and CORS.
 
 pub(crate) mod cors;
 pub(crate) mod date;
 pub(crate) mod form;
-pub(crate) mod host_whitelist;
 pub(crate) mod path;
 mod replayed;
 pub(crate) mod socket;

@@ -39,6 +39,7 @@ mod node;
 mod pages;
 mod peers;
 mod pending_writes;
+mod private_keys;
 mod proxy;
 mod published;
 mod random;
@@ -62,7 +63,6 @@ pub use config::{
 pub use disk::DiskError;
 pub use error::{BootstrapError, NodeError};
 pub use gateway_port::{ClientStream, GatewayPort};
-pub use http::host_whitelist::{HOST_NOT_ALLOWED_MESSAGE, HostWhitelist};
 pub use member_health::{Fault, Health};
 pub use node::{LocalState, Node};
 pub use proxy::{Proxy, ProxyConfig, ProxyTls};

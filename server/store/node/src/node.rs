@@ -143,8 +143,15 @@ impl Node {
 
         let metrics = metrics_listeners.map(|listeners| clients::serve_metrics(listeners, tls.clients.as_ref(), &app));
         let peer_tls = tls.peers.filter(|_| config.tls.peer_listen);
-        let peers = (!peer_listeners.is_empty())
-            .then(|| peers::serve(peer_listeners, peer_tls, Arc::clone(&handle.cluster), access));
+        let peers = (!peer_listeners.is_empty()).then(|| {
+            peers::serve(
+                peer_listeners,
+                peer_tls,
+                Arc::clone(&handle.cluster),
+                access,
+                config.local_users.clone(),
+            )
+        });
 
         // Probe before serving clients, who could otherwise read stale values.
         if is_restart {

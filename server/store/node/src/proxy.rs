@@ -12,6 +12,7 @@ use crate::config::InitialMember;
 use crate::error::NodeError;
 use crate::listen::{BoundListener, Listener, listen};
 use crate::tls::{self, ClientTlsSettings, Port, Tls, TlsSettings};
+use berth_access::Arrival;
 use berth_dns_protocol::SrvDiscovery;
 use forward::Gateway;
 use hyper::server::conn::http1;
@@ -60,6 +61,8 @@ pub struct ProxyConfig {
     pub discovery_srv: Option<SrvDiscovery>,
     /// The cluster's discovery URL, and an optional HTTP proxy for reaching it.
     pub discovery: Option<(String, Option<String>)>,
+    /// As [`crate::NodeConfig::host_whitelist`]. The members cannot tell that a client has come from loopback.
+    pub host_whitelist: Vec<String>,
     /// Forward only GET requests.
     pub read_only: bool,
     /// How long to skip a member after a failure.
@@ -264,13 +267,14 @@ async fn serve_stream<S: AsyncRead + AsyncWrite + Send + Unpin>(
         };
     }
 
+    let arrival = Arrival::new(client.ip(), scheme == "https");
     let service = service_fn(|mut request: http::Request<_>| {
         request
             .headers_mut()
             .entry(FORWARDED_PROTO)
             .or_insert(http::HeaderValue::from_static(scheme));
         let gateway = Arc::clone(gateway);
-        async move { Ok::<_, Infallible>(gateway.respond(request, client).await) }
+        async move { Ok::<_, Infallible>(gateway.respond(request, client, arrival).await) }
     });
     let connection = http1::Builder::new()
         .title_case_headers(true)

@@ -8,7 +8,7 @@ use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
-use berth_access::StoreConnector;
+use berth_access::{StoreConnector, WebPages};
 use berth_scheduler::problems::MemberFault;
 use berth_sdk::EtcdClient;
 use berth_services::announce::Fencing;
@@ -19,7 +19,7 @@ use tokio::net::UnixListener;
 
 use crate::error::ClusterError;
 use crate::state::view::View;
-use crate::transport::relay::{HostFilter, RelayHandle};
+use crate::transport::relay::RelayHandle;
 
 const INITIAL_BACKOFF: Duration = Duration::from_secs(2);
 const MAX_BACKOFF: Duration = Duration::from_secs(120);
@@ -56,11 +56,11 @@ pub trait StoreClientControl {
     /// Passes new connections of Berth itself to a relay instead of this host's member, until the relay is dropped.
     fn set_bypass(&self, relay: Weak<dyn StoreConnector>);
 
-    /// The `Host` header filter from `--host-whitelist`, for the store proxy on a non-member host.
+    /// The sites and host names that the store's port accepts, for a gateway.
     ///
     /// # Errors
     /// Fails if the flags cannot be parsed.
-    fn host_filter(&self) -> Result<Option<HostFilter>, ClusterError>;
+    fn web_pages(&self) -> Result<WebPages, ClusterError>;
 
     /// Sets the shared secrets that the local Raft member accepts from cluster hosts. With `revokes`, also
     /// closes all connections from hosts and members.

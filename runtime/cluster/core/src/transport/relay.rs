@@ -9,7 +9,7 @@ use std::net::SocketAddr;
 use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
 
-use berth_access::{Connecting, StoreConnector};
+use berth_access::{Arrival, Connecting, StoreConnector, WebPages};
 use berth_sdk::{Endpoint, EtcdClient};
 use berth_wire::access::{ClientInfo, Identity};
 use berth_wire::cluster::HOSTS_KEY;
@@ -56,23 +56,12 @@ pub struct RelayHandle {
     running: watch::Receiver<()>,
 }
 
-/// Validates a request's `Host` header. The error is the response body.
-pub struct HostFilter(pub Arc<HostHeaderCheck>);
-
-type HostHeaderCheck = dyn Fn(&[u8]) -> Result<(), &'static str> + Send + Sync;
-
-impl std::fmt::Debug for HostFilter {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("HostFilter")
-    }
-}
-
 /// The store members that this host's proxy can forward to.
 #[derive(Debug)]
 pub(crate) struct Upstreams {
     transport: Arc<PeerTransport>,
     pub(crate) hosts_key: Arc<RwLock<HeaderValue>>,
-    filter: Option<HostFilter>,
+    web_pages: WebPages,
     /// `HOST:PORT` of the member hosts.
     pub(crate) members: watch::Sender<Vec<String>>,
     /// The host ID and address that a Raft member sent directly to this host. Kept until the store shows the
@@ -172,12 +161,12 @@ impl Upstreams {
         transport: Arc<PeerTransport>,
         members: Vec<String>,
         hosts_key: Arc<RwLock<HeaderValue>>,
-        filter: Option<HostFilter>,
+        web_pages: WebPages,
     ) -> Result<Self, ClusterError> {
         Ok(Self {
             transport,
             hosts_key,
-            filter,
+            web_pages,
             members: watch::Sender::new(members),
             announced: watch::Sender::default(),
             current: watch::Sender::default(),
@@ -210,32 +199,35 @@ impl Upstreams {
         self.hosts_key.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Checks the `Host` header of the first request only, since browsers use a connection for one host name.
-    /// Returns the bytes read.
-    async fn check_host(&self, mut client: &mut dyn Duplex) -> io::Result<Vec<u8>> {
-        let Some(HostFilter(check)) = &self.filter else {
-            return Ok(Vec::new());
-        };
+    /// Keeps other sites' pages out, and returns the bytes that it has read for that. The first request suffices for
+    /// `Host`, since browsers use a connection for one name. The member checks the origin of the later ones.
+    async fn reject_other_site(&self, mut client: &mut dyn Duplex, arrival: Arrival) -> io::Result<Vec<u8>> {
         let request = FirstRequest::read(&mut client).await?;
-        let is_exempt = request.is_http2()
-            || Sha256::digest(request.header(HOSTS_KEY)) == Sha256::digest(self.shared_secret_header());
-        if !is_exempt && let Err(text) = check(request.header("host")) {
-            reject(&mut client, StatusCode::MISDIRECTED_REQUEST, text).await?;
-            return Err(io::ErrorKind::PermissionDenied.into());
+        let header = |name: &str| Some(request.header(name)).filter(|value| !value.is_empty());
+        let is_host = || Sha256::digest(request.header(HOSTS_KEY)) == Sha256::digest(self.shared_secret_header());
+
+        match self.web_pages.check(arrival, header) {
+            Err(error) if !request.is_http2() && !is_host() => {
+                let status = StatusCode::from_u16(error.status()).map_err(io::Error::other)?;
+                reject(&mut client, status, error.text()).await?;
+                Err(io::ErrorKind::PermissionDenied.into())
+            }
+            _ => Ok(request.bytes),
         }
-        Ok(request.bytes)
     }
 
     /// Connects a client of this gateway to the first member of the store that accepts it, and copies in both
     /// directions. `info` says who the client is. Returns when either side closes, or the gateway changes to another
     /// member, so that the client reconnects.
     async fn forward(&self, mut client: &mut dyn Duplex, info: &ClientInfo) -> io::Result<()> {
-        // Checking the `Host` header consumes the start of the request, so the member must get these bytes first.
+        // The check consumes the start of the request, so the member must get these bytes first.
         let is_anonymous_http = info.identity == Identity::Anonymous && info.url.starts_with("http:");
-        let consumed_bytes = if is_anonymous_http {
-            self.check_host(client).await?
-        } else {
-            Vec::new()
+        let consumed_bytes = match info.address.filter(|_| is_anonymous_http) {
+            Some(address) => {
+                self.reject_other_site(client, Arrival::new(address, !is_anonymous_http))
+                    .await?
+            }
+            None => Vec::new(),
         };
 
         let mut has_old_member = false;

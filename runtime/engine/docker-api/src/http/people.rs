@@ -30,9 +30,7 @@ pub(crate) struct FromPerson {
 
 impl FromPerson {
     pub(crate) fn new(client: ClientInfo, headers: &HeaderMap) -> Self {
-        let site = headers.get("sec-fetch-site");
-        let is_cross_site =
-            !is_same_origin(headers) || site.is_some_and(|site| site != "same-origin" && site != "none");
+        let is_cross_site = !is_same_origin(headers);
         Self { client, is_cross_site }
     }
 }

@@ -5,9 +5,10 @@ use std::pin::pin;
 use std::sync::Arc;
 
 use axum::body::Body;
+use berth_wire::web::Initiator;
 use futures_util::{SinkExt as _, StreamExt as _};
+use http::Request;
 use http::header::{self, HeaderMap, HeaderValue};
-use http::{Request, Uri};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, DuplexStream};
 use tokio_tungstenite::WebSocketStream;
 use tokio_tungstenite::tungstenite::Message;
@@ -27,15 +28,9 @@ const CHUNK_BYTES: usize = 32 * 1024;
 /// The only WebSocket version that browsers use.
 const VERSION: &str = "13";
 
-/// Whether `Origin` is absent or matches `Host`. Browsers send the user's client certificate on cross-origin
-/// requests too.
+/// Whether no other site has caused the request. Browsers send the user's client certificate for those too.
 pub(crate) fn is_same_origin(headers: &HeaderMap) -> bool {
-    let text = |name| headers.get(name).map(HeaderValue::as_bytes);
-    text(header::ORIGIN).is_none_or(|origin| {
-        let origin = Uri::try_from(origin).ok();
-        let authority = origin.as_ref().and_then(Uri::authority);
-        authority.is_some_and(|authority| Some(authority.as_str().as_bytes()) == text(header::HOST))
-    })
+    Initiator::of(|name| headers.get(name).map(HeaderValue::as_bytes)) == Initiator::Own
 }
 
 /// The request's `Sec-WebSocket-Key`; `None` for a cross-origin request or an unsupported version.

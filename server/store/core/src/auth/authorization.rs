@@ -6,7 +6,7 @@ use crate::digest::mix_bytes;
 use berth_etcd3::Error;
 use berth_etcd3::auth::Permission;
 use berth_etcd3::kv::{Operation, RequestOp, TxnRequest};
-use berth_mvcc::{Keyspace, Span};
+use berth_mvcc::{HiddenKeys, Keyspace, Span};
 use std::cell::OnceCell;
 use std::collections::BTreeSet;
 
@@ -56,6 +56,8 @@ fn fingerprint_password(user: &User) -> u64 {
 pub struct CallerPermissions<'a> {
     /// `None` is unrestricted.
     granted: Option<GrantedRanges<'a>>,
+    /// If there are any, `granted` has all other keys.
+    hidden: HiddenKeys,
     denied: OnceCell<Denied>,
 }
 
@@ -98,7 +100,16 @@ impl<'a> CallerPermissions<'a> {
     pub fn limited_to(permissions: impl Iterator<Item = &'a Permission>) -> Self {
         CallerPermissions {
             granted: Some(GrantedRanges::new(permissions)),
-            denied: OnceCell::new(),
+            ..CallerPermissions::default()
+        }
+    }
+
+    /// Permits all keys but the `hidden` ones, which `others` must list. A range or watch may span the hidden keys,
+    /// and its reader then has to leave them out.
+    pub fn all_except(hidden: HiddenKeys, others: &'a [Permission]) -> Self {
+        CallerPermissions {
+            hidden,
+            ..CallerPermissions::limited_to(others.iter())
         }
     }
 
@@ -123,6 +134,15 @@ impl<'a> CallerPermissions<'a> {
         is_granted
             .then_some(())
             .ok_or_else(|| self.deny(Denied::Keys(access, span.key.to_vec(), span.end.to_vec())))
+    }
+
+    /// Checks a range read or a watch. One of hidden keys alone is denied, since it would seem to find none.
+    pub fn check_listing(&self, span: Span<'_>) -> Result<(), Error> {
+        if self.hidden.is_empty() || self.hidden.covers(span) {
+            self.check(span, Access::Read)
+        } else {
+            Ok(())
+        }
     }
 
     /// Checks access to a lease: revoking it or attaching a key requires write access to all its keys.
@@ -163,7 +183,7 @@ impl<'a> CallerPermissions<'a> {
         lists
             .filter_map(RequestOp::operation)
             .try_for_each(|operation| match operation {
-                Operation::Range(range) => self.check(Span::new(&range.key, &range.range_end), Access::Read),
+                Operation::Range(range) => self.check_listing(Span::new(&range.key, &range.range_end)),
                 Operation::Put(put) => {
                     leases.insert(put.lease);
                     write(Span::new(&put.key, b""), put.prev_kv)

@@ -5,7 +5,8 @@ use crate::api::feed_body::FeedBody;
 use crate::budget::MemoryGuard;
 use crate::http::timeouts::ConnectionState;
 use crate::keys_render;
-use crate::requests::{SharedNodeState, WatchKind, WatchPayload, WatchReceiver};
+use crate::private_keys;
+use crate::requests::{SharedNodeState, WatchKind, WatchNotice, WatchPayload, WatchReceiver};
 use bytes::Bytes;
 use http_body::Frame;
 use std::sync::Arc;
@@ -16,6 +17,8 @@ use std::task::{Context, Poll, ready};
 pub(crate) struct WatchFormat {
     pub(crate) kind: WatchKind,
     pub(crate) reports_progress: bool,
+    pub(crate) is_long_poll: bool,
+    pub(crate) omits_private_keys: bool,
     pub(crate) feed: Option<Box<FeedBody>>,
 }
 
@@ -67,7 +70,7 @@ impl WatchBody {
             return Poll::Ready(chunk.map(Frame::data));
         }
 
-        let Some(notice) = ready!(self.receiver.events.poll_recv(context)) else {
+        let Some(notice) = ready!(self.poll_notice(context)) else {
             self.done = true;
             return Poll::Ready(None);
         };
@@ -78,7 +81,7 @@ impl WatchBody {
             return Poll::Ready(None);
         }
 
-        self.done = notice.last;
+        self.done = notice.last || self.format.is_long_poll;
         let text = match notice.payload {
             WatchPayload::Event(rendered) => {
                 self.receivers = rendered.watcher_count();
@@ -88,6 +91,18 @@ impl WatchBody {
             WatchPayload::Position(position) => keys_render::render_position(*position).into(),
         };
         Poll::Ready(Some(Frame::data(text)))
+    }
+
+    /// The next notice that the client may get.
+    fn poll_notice(&mut self, context: &mut Context<'_>) -> Poll<Option<WatchNotice>> {
+        loop {
+            let notice = ready!(self.receiver.events.poll_recv(context));
+            match notice.as_ref().map(|notice| &notice.payload) {
+                Some(WatchPayload::Event(rendered))
+                    if self.format.omits_private_keys && private_keys::contains(&rendered.event.node.key) => {}
+                _ => return Poll::Ready(notice),
+            }
+        }
     }
 
     pub(crate) fn watcher_count(&self) -> u32 {

@@ -11,7 +11,7 @@ use crate::clients::listener::Phase;
 use crate::clients::{http2, streaming};
 use crate::handle::AdmissionError;
 use crate::http::MAX_TARGET_BYTES;
-use crate::http::cors::Cors;
+use crate::http::cors;
 use crate::http::path::{self, ParsedPath};
 use crate::http::socket::Socket;
 use crate::http::timeouts::{ConnectionState, HEADER_TIMEOUT_MS, MAX_BUFFER_BYTES, TrackedSocket};
@@ -21,8 +21,11 @@ use crate::v2::{auth, feed, keys, transaction};
 use crate::v3::{gateway, grpc_http1};
 use axum::Router;
 use axum::response::IntoResponse as _;
+use berth_access::LocalUsers;
+use berth_wire::access::Identity;
+use berth_wire::web::Initiator;
 use bytes::BytesMut;
-use http::{HeaderMap, Method, Request, StatusCode, Version, header};
+use http::{HeaderValue, Method, Request, StatusCode, Version, header};
 use http_body::Body as _;
 use http_body_util::BodyExt as _;
 use hyper::body::Incoming;
@@ -74,7 +77,15 @@ impl PortService {
         }
     }
 
-    /// Responds to a request that hyper has parsed. Checks its origin and `Host` header, and adds CORS headers.
+    /// The users to tell apart. Metrics are the same for all.
+    pub(crate) fn local_users(&self) -> Option<&Arc<LocalUsers>> {
+        match self {
+            PortService::Clients { app, .. } => app.local_users.as_ref(),
+            PortService::Metrics { .. } => None,
+        }
+    }
+
+    /// Responds to a request that hyper has parsed, unless another site has caused it. Adds the CORS headers.
     async fn respond(&self, request: Request<Incoming>, state: &Arc<ConnectionState>) -> ApiResponse {
         let (app, routes) = match self {
             PortService::Clients { app, routes, .. } => (app, routes),
@@ -84,36 +95,14 @@ impl PortService {
             }
         };
 
-        // A browser presents a person's certificate for any site's requests.
-        if state.client.is_person() && gateway::is_cross_origin(request.headers()) {
-            let path = request.uri().path().as_bytes();
-            let cause = "a grant is not valid for requests of another site\n";
-            state
-                .client
-                .audit_denial(None, &format!("http.{}", request.method()), path, cause.trim_end());
-            return error::plain_text_response(StatusCode::FORBIDDEN, cause);
+        if let Some(response) = reject_other_site(app, state, &request) {
+            return response;
         }
 
-        let is_cluster_host = || {
-            let has_tokens = false;
-            matches!(
-                RequestCredentials::on(state, request.headers()).select(app, has_tokens),
-                Credential::Host
-            )
-        };
-        let names_unlisted_host =
-            state.client.needs_host_check() && !app.host_whitelist.allows_request(request.headers());
-        if names_unlisted_host && !is_cluster_host() {
-            return error::plain_text_response(
-                StatusCode::MISDIRECTED_REQUEST,
-                crate::http::host_whitelist::HOST_NOT_ALLOWED_MESSAGE,
-            );
-        }
-
-        let origin = app.cors.allow_origin_header(request.headers());
+        let origin = cors::allow_origin_header(&app.web_pages, request.headers());
         let mut response = PortService::dispatch(app, routes, request, state).await;
         if let Some(origin) = origin {
-            Cors::add_headers(response.headers_mut(), origin);
+            cors::add_headers(response.headers_mut(), origin);
         }
         response
     }
@@ -206,6 +195,37 @@ impl PortService {
         }
         response.map(Body::Routed)
     }
+}
+
+/// The response to a request that a page of another site may have caused.
+fn reject_other_site(app: &AppState, state: &ConnectionState, request: &Request<Incoming>) -> Option<ApiResponse> {
+    let header = |name: &str| request.headers().get(name).map(HeaderValue::as_bytes);
+    let (status, cause) = match state.client.info.identity {
+        Identity::Host | Identity::Container(_) => return None,
+        // A browser presents a person's certificate for any site's requests, so `--cors` does not count.
+        Identity::Person(_) if Initiator::of(header) != Initiator::OtherSite => return None,
+        Identity::Person(_) => (
+            StatusCode::FORBIDDEN,
+            "a grant is not valid for requests of another site\n",
+        ),
+        Identity::Anonymous | Identity::Certified(_) => {
+            let error = app.web_pages.check(state.client.arrival, header).err()?;
+            let has_tokens = false;
+            if let Credential::Host = RequestCredentials::on(state, request.headers()).select(app, has_tokens) {
+                return None;
+            }
+            (
+                StatusCode::from_u16(error.status()).unwrap_or(StatusCode::FORBIDDEN),
+                error.text(),
+            )
+        }
+    };
+
+    let (action, path) = (format!("http.{}", request.method()), request.uri().path());
+    state
+        .client
+        .audit_denial(None, &action, path.as_bytes(), cause.trim_end());
+    Some(error::plain_text_response(status, cause))
 }
 
 /// Counts a request body towards the memory budget as it arrives, at twice its size to cover the decoded
@@ -314,13 +334,7 @@ async fn serve_fast_path<S: Socket>(
 ) -> NextStep {
     match port_service {
         // If every response needs CORS headers, use hyper: the fast path does not add them.
-        PortService::Clients { app, .. } if app.cors.allow_origin_header(&HeaderMap::new()).is_some() => {
-            NextStep::Hyper
-        }
-        // Use hyper if the `Host` whitelist applies, because the fast path does not check it.
-        PortService::Clients { app, .. } if io.state.client.needs_host_check() && app.host_whitelist.is_enabled() => {
-            NextStep::Hyper
-        }
+        PortService::Clients { app, .. } if app.web_pages.allows_all_origins() => NextStep::Hyper,
         PortService::Metrics { .. } => NextStep::Hyper,
         PortService::Clients {
             app, common_headers, ..

@@ -194,7 +194,9 @@ impl<S: Socket> Connection<'_, S> {
         let key = path.strip_prefix(b"/v2/keys").unwrap_or_default();
         let is_ready = app.enable_v2 && app.catch_up.is_done();
         let is_key_path = key.is_empty() || key.starts_with(b"/");
-        if !is_ready || length > MAX_REQUEST_BYTES || !is_key_path {
+        let client = &self.io.state.client;
+        let is_known_host = client.is_identified() || app.web_pages.allows_host(client.arrival, head.host);
+        if !is_ready || length > MAX_REQUEST_BYTES || !is_key_path || !is_known_host {
             return BufferedRequest::Other;
         }
         if ahead.len() < length {

@@ -11,7 +11,7 @@ use crate::listen::{BoundListener, Listener, address_to_url};
 use crate::metrics::Metrics;
 use crate::requests::SharedNodeState;
 use crate::tls::Tls;
-use berth_access::{Connecting, StoreConnector};
+use berth_access::{Arrival, Connecting, LocalUsers, StoreConnector};
 use berth_wire::access::{ClientInfo, Identity};
 use std::future::poll_fn;
 use std::io;
@@ -93,6 +93,7 @@ impl StoreConnector for InProcessConnector {
                 } else {
                     port.connection_slots.acquire().await.ok()
                 };
+                let client = Client::new(client, &port.containers);
                 serve_connection(Accepted::Plain(PlainSocket::InProcess(ours)), client, &port).await;
             });
             Ok(theirs)
@@ -258,7 +259,7 @@ async fn accept_loop(listener: &Listener, tls: Option<&Arc<Tls>>, port: &Arc<Sha
         let port = Arc::clone(port);
         let tls = tls.map(Arc::clone);
         berth_futures::spawn(async move {
-            if let Some(client) = prepare_socket(&socket, address, tls.is_some()) {
+            if let Some(client) = prepare_socket(&socket, address, tls.is_some(), port.port_service.local_users()) {
                 let socket = match tls {
                     Some(tls) => Accepted::Tls(socket, tls),
                     None => Accepted::Plain(PlainSocket::Tcp(socket)),
@@ -271,18 +272,30 @@ async fn accept_loop(listener: &Listener, tls: Option<&Arc<Tls>>, port: &Arc<Sha
 }
 
 /// Configures an accepted socket and describes its client; `None` if that has disconnected.
-pub(crate) fn prepare_socket(socket: &TcpStream, peer: SocketAddr, secure: bool) -> Option<ClientInfo> {
+pub(crate) fn prepare_socket(
+    socket: &TcpStream,
+    peer: SocketAddr,
+    secure: bool,
+    local_users: Option<&Arc<LocalUsers>>,
+) -> Option<Client> {
     // Disable Nagle's algorithm: each response is written at once, so it would only add latency.
     let prepared = socket.set_nodelay(true).and_then(|()| enable_keepalive(socket));
     let local = prepared.and_then(|()| socket.local_addr());
     let local = local
         .inspect_err(|error| tracing::debug!(%error, "client disconnected"))
         .ok()?;
-    Some(ClientInfo {
-        identity: Identity::Anonymous,
+
+    let caller = local_users.map(|users| users.caller(socket, local, peer));
+    let info = ClientInfo {
         url: address_to_url(SocketAddr::new(local.ip().to_canonical(), local.port()), secure),
         address: Some(peer.ip().to_canonical()),
-    })
+        ..ClientInfo::default()
+    };
+    Some(Client::accepted(
+        info,
+        Arrival::new(peer.ip(), secure),
+        caller.transpose().ok()?,
+    ))
 }
 
 enum Accepted {
@@ -291,7 +304,7 @@ enum Accepted {
     Tls(TcpStream, Arc<Tls>),
 }
 
-async fn serve_connection(socket: Accepted, client: ClientInfo, port: &SharedListenerState) {
+async fn serve_connection(socket: Accepted, client: Client, port: &SharedListenerState) {
     let _alive = port.alive.clone();
     let connections = &port.shared.metrics.connections;
     connections.fetch_add(1, Ordering::Relaxed);
@@ -312,12 +325,7 @@ async fn serve_connection(socket: Accepted, client: ClientInfo, port: &SharedLis
     connections.fetch_sub(1, Ordering::Relaxed);
 }
 
-async fn serve_socket(
-    socket: Accepted,
-    client: ClientInfo,
-    port: &SharedListenerState,
-    account: &Arc<ConnectionMemory>,
-) {
+async fn serve_socket(socket: Accepted, client: Client, port: &SharedListenerState, account: &Arc<ConnectionMemory>) {
     match socket {
         Accepted::Plain(socket) => serve_stream(socket, client, port, account).await,
         // Boxed so that the TLS state does not enlarge the future of plaintext connections.
@@ -329,7 +337,7 @@ async fn serve_socket(
 async fn serve_tls(
     socket: TcpStream,
     tls: &Arc<Tls>,
-    client: ClientInfo,
+    client: Client,
     port: &SharedListenerState,
     account: &Arc<ConnectionMemory>,
 ) {
@@ -341,22 +349,20 @@ async fn serve_tls(
     };
     // Ignore a failed TLS handshake: it has already been logged and reported to the client.
     if let Ok(stream) = accepted {
-        let serve = |stream, identity| serve_stream(stream, ClientInfo { identity, ..client }, port, account);
+        let has_certificate = stream.get_ref().1.peer_certificates().is_some();
+        let serve =
+            |stream, identity| serve_stream(stream, client.after_handshake(identity, has_certificate), port, account);
         tls.serve_until_revoked(stream, serve).await;
     }
 }
 
 async fn serve_stream<S: Socket>(
     socket: S,
-    client: ClientInfo,
+    client: Client,
     port: &SharedListenerState,
     account: &Arc<ConnectionMemory>,
 ) {
-    let state = Arc::new(ConnectionState::new(
-        port.clock,
-        Arc::clone(account),
-        Client::new(client, &port.containers),
-    ));
+    let state = Arc::new(ConnectionState::new(port.clock, Arc::clone(account), client));
     connection::serve(socket, state, &port.port_service, &port.shared, port.phase.clone()).await;
 }
 

@@ -10,6 +10,7 @@ use crate::peers::receiver::FrameReceiver;
 use crate::peers::wire::{self, PeerStream};
 use crate::peers::{Cluster, LogSpace, cluster_info, forward_change, http, locked, snapshot};
 use crate::tls::{HandshakeError, Tls};
+use berth_access::{LocalUsers, PortCaller};
 use berth_replica::{CodecError, Input, Message, MessageType, decode_message};
 use berth_tls::{PendingAuth, UnauthenticatedConnections};
 use futures_util::future::OptionFuture;
@@ -71,6 +72,8 @@ struct PeerServer {
     /// Detects removed hosts and revoked credentials, to close their connections. Set only in a cluster of
     /// container hosts.
     access: Option<HostAccess>,
+    /// Set on a host, whose ordinary users could otherwise act as a member, and so change any key.
+    local_users: Option<Arc<LocalUsers>>,
     /// Allows one incoming snapshot at a time, since there is only one leader.
     snapshots: Semaphore,
     /// Semaphores that limit how much received data may wait for the event loop, per peer and connection type.
@@ -85,6 +88,7 @@ pub(crate) fn serve(
     tls: Option<Arc<Tls>>,
     cluster: Arc<Cluster>,
     access: Option<HostAccess>,
+    local_users: Option<Arc<LocalUsers>>,
 ) -> PeerServerHandle {
     let (stop, stopped) = watch::channel(false);
     let (alive_guard, alive) = mpsc::channel(1);
@@ -93,6 +97,7 @@ pub(crate) fn serve(
         tls,
         connections: Arc::new(Semaphore::new(MAX_CONNECTIONS)),
         access,
+        local_users,
         snapshots: Semaphore::new(1),
         quotas: Mutex::default(),
         rejections: Mutex::default(),
@@ -172,6 +177,8 @@ pub(crate) enum InboundError {
     Message(#[from] CodecError),
     #[error("message sender or recipient does not match the connection")]
     WrongMember,
+    #[error("an ordinary user of this host cannot be a member")]
+    OrdinaryUser,
 }
 
 /// Reads a frame with a timeout.
@@ -197,7 +204,15 @@ pub(crate) async fn write_response(socket: &mut (impl AsyncWrite + Unpin), bytes
 /// Reads a peer's handshake frame. If the connection starts with a member list request or HTTP instead,
 /// serves that and returns `None`.
 async fn read_hello(socket: TcpStream, port: &PeerServer) -> Result<Option<(PeerStream, Hello)>, InboundError> {
+    let (local, peer) = (socket.local_addr()?, socket.peer_addr()?);
+    let caller = port
+        .local_users
+        .as_ref()
+        .map(|users| users.caller(&socket, local, peer));
     let mut socket = PeerStream::accept(socket, port.tls.as_ref()).await?;
+    // A certificate makes a member, whichever user presents it.
+    let caller = caller.transpose()?.filter(|_| socket.certificates().is_empty());
+
     let mut payload = Vec::new();
     let first = timeout(HANDSHAKE_TIMEOUT, frame::read_first(&mut socket, &mut payload)).await;
     let first = first.map_or(Err(InboundError::Timeout), |read| read.map_err(InboundError::from));
@@ -211,6 +226,9 @@ async fn read_hello(socket: TcpStream, port: &PeerServer) -> Result<Option<(Peer
         return Err(InboundError::Refused(reason));
     }
     match first {
+        Ok(FrameKind::Hello) if caller.as_ref().and_then(PortCaller::ordinary_user).is_some() => {
+            return Err(InboundError::OrdinaryUser);
+        }
         Ok(FrameKind::Hello) => {
             return Ok(Some((
                 socket,

@@ -7,6 +7,7 @@ use crate::proxy::ProxyConfig;
 use crate::proxy::health::EjectableBody;
 use crate::proxy::members::Members;
 use crate::proxy::upstream::UpstreamError;
+use berth_access::{Arrival, WebPageError, WebPages};
 use bytes::Bytes;
 use http::header::{self, HeaderMap, HeaderName, HeaderValue};
 use http::{Method, Request, Response, StatusCode};
@@ -59,6 +60,8 @@ fn body_error_response(error: &FormError) -> Response<Body> {
 pub(super) struct Gateway {
     members: Arc<Members>,
     read_only: bool,
+    /// Only for the `Host` header. The members check the origin, since they have `--cors`.
+    web_pages: WebPages,
     /// Memory budget for request bodies, which are buffered until a member responds.
     budget: Arc<MemoryBudget>,
 }
@@ -68,6 +71,7 @@ impl Gateway {
         Gateway {
             members,
             read_only: config.read_only,
+            web_pages: WebPages::new(&[], &config.host_whitelist, &[]),
             budget: Arc::new(MemoryBudget::new(MemoryShares::new(memory_limit(), 0))),
         }
     }
@@ -80,7 +84,19 @@ impl Gateway {
     }
 
     /// Forwards a request and returns the response of the first member that responds.
-    pub(super) async fn respond(&self, request: Request<Incoming>, client: SocketAddr) -> Response<Body> {
+    pub(super) async fn respond(
+        &self,
+        request: Request<Incoming>,
+        client: SocketAddr,
+        arrival: Arrival,
+    ) -> Response<Body> {
+        let host = request
+            .headers()
+            .get(header::HOST)
+            .map_or(&b""[..], HeaderValue::as_bytes);
+        if !self.web_pages.allows_host(arrival, host) {
+            return text_response(StatusCode::MISDIRECTED_REQUEST, WebPageError::UnknownHost.text());
+        }
         if request.uri().path() == STATUS_PATH {
             return self.status_response(request.method());
         }

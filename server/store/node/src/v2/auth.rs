@@ -17,6 +17,7 @@ use crate::api::error::KeysError;
 use crate::api::{AppState, hosts_key};
 use crate::client::{Client, Restricted};
 use crate::http::timeouts::ConnectionState;
+use crate::private_keys;
 use crate::v2::keys_parse::KeysRequest;
 use berth_store::{Access, Key, Kind, ROOT, View};
 use berth_wire::access::is_within;
@@ -32,6 +33,8 @@ pub(crate) struct AuthorizedRequest {
     pub(crate) request: KeysRequest,
     /// Set for a watch or quorum read, to recheck the client's read permission against later states.
     pub(crate) guard: Option<Box<WatchPermissionCheck>>,
+    /// Set for an ordinary user's listing or watch of a directory with private keys.
+    pub(crate) omits_private_keys: bool,
 }
 
 /// One key that a request needs.
@@ -128,27 +131,34 @@ pub(crate) async fn authorize_all(
     keys.iter().try_for_each(|key| authorizer.check(action, *key))
 }
 
-/// Requires the root role if auth is enabled.
+/// Requires the root role if auth is enabled, and otherwise anybody but a host's ordinary user.
 pub(crate) async fn require_root(
     app: &AppState,
     credentials: RequestCredentials<'_>,
     path: &[u8],
 ) -> Result<(), KeysError> {
-    let principal = authenticate_request(app, credentials).await?;
+    let (principal, client) = (authenticate_request(app, credentials).await?, credentials.client);
     let is_root = match &principal {
         Principal::Host => true,
-        Principal::Connection => credentials.client.restricted().is_none(),
-        _ if !app.handle.latest_state().view.auth().is_enabled() => true,
+        Principal::Connection => client.restricted().is_none(),
         Principal::User(user) => user.has_role(ROOT),
-        Principal::Guest => false,
+        Principal::Guest if has_authentication(app) => false,
+        Principal::Guest if client.ordinary_user().is_none() => true,
+        Principal::Guest => {
+            let cause = client.explain_denied(&format!("use {}", String::from_utf8_lossy(path)));
+            client.audit_denial(None, "v2.admin", path, cause.text());
+            return Err(denied(cause));
+        }
     };
     if !is_root {
-        credentials
-            .client
-            .audit_denial(principal.user_name(), "v2.admin", path, "it needs the role root");
+        client.audit_denial(principal.user_name(), "v2.admin", path, "it needs the role root");
         return Err(unauthorized());
     }
     Ok(())
+}
+
+fn has_authentication(app: &AppState) -> bool {
+    app.handle.latest_state().view.auth().is_enabled()
 }
 
 /// Authorizes a request that is not for keys or v3.
@@ -165,7 +175,12 @@ pub(crate) async fn authorize_route(
             client.audit_denial(None, &format!("http.{method}"), path, cause.text());
             Err(denied(cause))
         }
+        None if is_status(path) && !has_authentication(app) => Ok(()),
         None if is_root_only(method, path) => require_root(app, credentials, path).await,
+        // As in etcd, the log level needs no login. But a host's log is not for its ordinary users to fill.
+        None if is_within(path, b"/config") && client.ordinary_user().is_some() => {
+            require_root(app, credentials, path).await
+        }
         Some(_) | None => Ok(()),
     }
 }
@@ -195,6 +210,15 @@ fn is_open_to(restricted: Restricted, method: &Method, path: &[u8]) -> bool {
     let is_listed = is_in(&FOR_BOTH) || (restricted == Restricted::ReadOnly && is_in(&FOR_READ_ONLY));
     let is_read = matches!(*method, Method::GET | Method::HEAD);
     (is_listed && is_read) || is_in(&["/mod/v2/lock", "/mod/v2/leader"])
+}
+
+/// Whether a route under `/berth/` only says how the members and the cluster are, as `/metrics` does.
+fn is_status(path: &[u8]) -> bool {
+    let segments: Vec<&[u8]> = path.split(|byte| *byte == b'/').skip(1).collect();
+    matches!(
+        segments[..],
+        [b"berth", b"members" | b"problems"] | [b"berth", b"hosts", b"problems"] | [b"berth", b"hosts", _, b"health"]
+    )
 }
 
 /// Whether the path requires root: membership changes and `/berth/` endpoints such as backups. The user and
@@ -238,7 +262,34 @@ impl Authorizer<'_> {
                 guard = WatchPermissionCheck::new(self.view.auth(), &self.principal, path, *recursive);
             }
         }
-        Ok(AuthorizedRequest { request, guard })
+
+        let lists_private_keys = match &request {
+            KeysRequest::Get { key, .. } => private_keys::lie_below(key),
+            KeysRequest::Watch { key, recursive, .. } => *recursive && private_keys::lie_below(key),
+            KeysRequest::Write { .. } => false,
+        };
+        Ok(AuthorizedRequest {
+            request,
+            guard,
+            omits_private_keys: lists_private_keys && self.is_ordinary_user(),
+        })
+    }
+
+    /// Whether the request has the rights of a host's ordinary user. One who logs in has those of the store's user.
+    fn is_ordinary_user(&self) -> bool {
+        self.principal == Principal::Guest && self.client.ordinary_user().is_some()
+    }
+
+    /// Keeps a host's ordinary users from the private keys, whatever the role `guest` allows.
+    fn protect_private_keys(&self, wanted: KeyAccess<'_>) -> Result<(), Message> {
+        if !self.client.may_be_ordinary_user() {
+            return Ok(());
+        }
+        let key = Key::parse(wanted.path).map_err(|error| error.to_string())?;
+        if private_keys::are_reached(self.view, &key, wanted.access) && self.is_ordinary_user() {
+            return Err(self.client.explain_denied_key(key.as_bytes(), wanted.access, b""));
+        }
+        Ok(())
     }
 
     fn check(&self, action: &str, key: KeyAccess<'_>) -> Result<(), KeysError> {
@@ -265,7 +316,7 @@ impl Authorizer<'_> {
         if self.principal == Principal::Connection {
             self.decide_by_connection(key)
         } else if self.principal.is_allowed(self.view.auth(), path, access, recursive) {
-            Ok(())
+            self.protect_private_keys(key)
         } else {
             Err(INSUFFICIENT_CREDENTIALS.into())
         }

@@ -106,7 +106,7 @@ async fn open(
         since: index.map(|index| index + 1),
         progress: given.progress,
     };
-    watch::open(app, state, request, None, Some(body)).await
+    watch::open(app, state, request, None, watch::Content::Feed(body)).await
 }
 
 async fn read_end(app: &AppState, key: &Key, given: &Parameters) -> Result<KeysResponse, KeysError> {

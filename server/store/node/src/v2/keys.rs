@@ -12,11 +12,12 @@ use crate::http::form;
 use crate::http::timeouts::ConnectionState;
 use crate::keys_render;
 use crate::metrics::Metrics;
+use crate::private_keys;
 use crate::published::PublishedState;
 use crate::requests::{WatchKind, WatchRequest};
 use crate::v2::auth::{self, AuthorizedRequest};
 use crate::v2::keys_parse::{self, KeysRequest};
-use crate::v2::watch;
+use crate::v2::watch::{self, Content};
 use berth_futures::spawn_blocking;
 use berth_replica::{Reply, ReplyError};
 use berth_store::{Condition, Key, Kind, NodeView, StoreError, code};
@@ -145,7 +146,11 @@ pub(crate) async fn execute(
     state: &Arc<ConnectionState>,
     authorized: AuthorizedRequest,
 ) -> Result<KeysResponse, KeysError> {
-    let AuthorizedRequest { request, guard } = authorized;
+    let AuthorizedRequest {
+        request,
+        guard,
+        omits_private_keys,
+    } = authorized;
     match request {
         KeysRequest::Get { key, recursive, quorum } => {
             if quorum {
@@ -154,7 +159,12 @@ pub(crate) async fn execute(
             if guard.is_some_and(|mut guard| !guard.is_still_allowed(&app.handle.shared)) {
                 return Err(unauthorized());
             }
-            execute_get(app, &state.account, &key, recursive).await
+            let listing = Listing {
+                key,
+                recursive,
+                omits_private_keys,
+            };
+            execute_get(app, &state.account, &listing).await
         }
 
         KeysRequest::Write {
@@ -184,7 +194,12 @@ pub(crate) async fn execute(
                 since,
                 progress,
             };
-            watch::open(app, state, watch, guard, None).await
+            let content = if omits_private_keys {
+                Content::PublicEvents
+            } else {
+                Content::Events
+            };
+            watch::open(app, state, watch, guard, content).await
         }
     }
 }
@@ -197,13 +212,30 @@ pub(crate) fn has_form(method: &Method, content_type: Option<&[u8]>) -> Result<b
     form::is_form(content_type).map_err(|cause| request_error(code::INVALID_FORM, cause).into())
 }
 
+/// What a get reads.
+#[derive(Clone)]
+struct Listing {
+    key: Key,
+    recursive: bool,
+    omits_private_keys: bool,
+}
+
+impl Listing {
+    /// The part of `node` that the client gets.
+    fn visible(&self, mut node: NodeView) -> NodeView {
+        if self.omits_private_keys {
+            private_keys::omit_from(&mut node);
+        }
+        node
+    }
+}
+
 async fn execute_get(
     app: &AppState,
     account: &Arc<ConnectionMemory>,
-    key: &Key,
-    recursive: bool,
+    listing: &Listing,
 ) -> Result<KeysResponse, KeysError> {
-    let read = read_key(app, account, key, recursive).await?;
+    let read = read_key(app, account, listing).await?;
     let metrics = &app.handle.shared.metrics;
     Metrics::add(
         if read.is_ok() {
@@ -221,8 +253,7 @@ async fn execute_get(
 async fn read_key(
     app: &AppState,
     account: &Arc<ConnectionMemory>,
-    key: &Key,
-    recursive: bool,
+    listing: &Listing,
 ) -> Result<Result<KeysResponse, StoreError>, KeysError> {
     let mut memory = ResponseMemory {
         account: Arc::clone(account),
@@ -234,13 +265,13 @@ async fn read_key(
             let published = app.handle.shared.published.load();
             let node = published
                 .view
-                .get_limited(key, recursive, MAX_INLINE_LISTING_NODES)
+                .get_limited(&listing.key, listing.recursive, MAX_INLINE_LISTING_NODES)
                 .transpose();
-            node.map(|node| Ok(memory.render(&app.handle, &published, &node?)))
+            node.map(|node| Ok(memory.render(&app.handle, &published, &listing.visible(node?))))
         };
         let rendered = match inline {
             Some(rendered) => rendered,
-            None => Box::pin(render_large_listing(app, memory, key.clone(), recursive)).await?,
+            None => Box::pin(render_large_listing(app, memory, listing.clone())).await?,
         };
 
         let bytes = match rendered {
@@ -302,15 +333,15 @@ impl ResponseMemory {
 async fn render_large_listing(
     app: &AppState,
     mut memory: ResponseMemory,
-    key: Key,
-    recursive: bool,
+    listing: Listing,
 ) -> Result<Result<RenderOutcome, StoreError>, KeysError> {
     // Acquiring cannot fail, because the semaphore is never closed.
     let permit = Arc::clone(&app.long_listings).acquire_owned().await;
     let handle = app.handle.clone();
     let read = spawn_blocking(move || {
         let (_permit, published) = (permit, handle.latest_state());
-        Ok(memory.render(&handle, &published, &published.view.get(&key, recursive)?))
+        let node = published.view.get(&listing.key, listing.recursive)?;
+        Ok(memory.render(&handle, &published, &listing.visible(node)))
     });
     // Report a join error as a shutdown, since only runtime shutdown cancels the blocking task.
     read.await.map_err(|_| AdmissionError::Stopped.into())

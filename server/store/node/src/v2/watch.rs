@@ -18,19 +18,42 @@ use std::sync::Arc;
 /// A stream that may replay more events than this waits for a slot of [`AppState::replays`].
 const MAX_CHEAP_REPLAY_EVENTS: u64 = 16;
 
+/// What the response to a watch has.
+pub(crate) enum Content {
+    Events,
+    /// The events of all but the private keys.
+    PublicEvents,
+    /// A host's feed, with its response body.
+    Feed(Box<FeedBody>),
+}
+
 /// Opens a watch. Errors are only possible before the 200 response starts. `guard` rechecks the client's read
-/// permission before each event, and `feed` is the response body if the watch is a host's feed.
+/// permission before each event.
 pub(crate) async fn open(
     app: &AppState,
     state: &Arc<ConnectionState>,
-    request: WatchRequest,
+    mut request: WatchRequest,
     guard: Option<Box<WatchPermissionCheck>>,
-    feed: Option<Box<FeedBody>>,
+    content: Content,
 ) -> Result<KeysResponse, KeysError> {
     Metrics::add(&app.handle.shared.metrics.watch_requests, 1);
     // Count the key twice towards the connection's memory: the replica and the watch's permission check each
     // hold a copy.
     let key_memory = state.account.track_memory(2 * request.key.as_bytes().len());
+
+    let format = WatchFormat {
+        kind: request.kind,
+        reports_progress: request.progress.is_some(),
+        is_long_poll: !request.stream,
+        omits_private_keys: matches!(content, Content::PublicEvents),
+        feed: if let Content::Feed(feed) = content {
+            Some(feed)
+        } else {
+            None
+        },
+    };
+    // The store would end a long poll at its first event, even if the client does not get that one.
+    request.stream |= format.omits_private_keys;
 
     let is_old = |since: u64| {
         since > 0 && app.handle.latest_state().view.index().saturating_sub(since) > MAX_CHEAP_REPLAY_EVENTS
@@ -44,11 +67,6 @@ pub(crate) async fn open(
         None
     };
 
-    let format = WatchFormat {
-        kind: request.kind,
-        reports_progress: request.progress.is_some(),
-        feed,
-    };
     match app.handle.watch(request).await? {
         WatchResponse::Open {
             index,

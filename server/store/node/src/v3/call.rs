@@ -11,11 +11,12 @@ use crate::budget::{
     ConnectionClass, ConnectionMemory, MemoryGuard, Permit, RequestBodyMemory, Reservation, StoreVersionPin,
 };
 use crate::client::Client;
+use crate::private_keys;
 use crate::published::PublishedState;
 use crate::requests::SharedNodeState;
 use crate::v3_shared::ServingState;
 use berth_etcd3::{Done, Error, ResponseHeader};
-use berth_mvcc::{Keyspace, TxnOutcome};
+use berth_mvcc::{HiddenKeys, Keyspace, TxnOutcome};
 use berth_store::{Auth, Caller, CallerPermissions, Kind, V3_FEATURE_LEVEL, V3Command, V3Write};
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt as _, stream};
@@ -295,9 +296,32 @@ impl Call {
 
     /// The permissions of this call, whose caller [`Call::authorize`] has returned.
     pub(super) fn permissions<'a>(&'a self, users: &'a Auth, caller: &Caller) -> Result<CallerPermissions<'a>, Error> {
+        if self.is_of_ordinary_user(users, caller) {
+            return Ok(private_keys::v3_permissions());
+        }
         self.client
             .v3_permissions()
             .map_or_else(|| users.caller_permissions(caller), Ok)
+    }
+
+    /// Whether the call has the rights of a host's ordinary user. With authentication, it needs a login instead.
+    fn is_of_ordinary_user(&self, users: &Auth, caller: &Caller) -> bool {
+        !users.is_enabled() && *caller != Caller::Cluster && self.client.ordinary_user().is_some()
+    }
+
+    /// The keys that this call's ranges and watches leave out. The arguments are what [`Call::authorize`] has returned.
+    pub(super) fn hidden_keys(&self, caller: &Caller, published: &PublishedState) -> HiddenKeys {
+        if self.is_of_ordinary_user(published.view.auth(), caller) {
+            private_keys::V3_KEYS
+        } else {
+            HiddenKeys::default()
+        }
+    }
+
+    /// Whether the connection limits the caller, and not the store's roles. The log then does not check again.
+    pub(super) fn is_limited_by_connection(&self) -> bool {
+        let has_authentication = self.shared().published.load().view.auth().is_enabled();
+        self.client.restricted().is_some() || (!has_authentication && self.client.ordinary_user().is_some())
     }
 
     async fn authorize_locally(

@@ -19,10 +19,6 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use tokio::time::{Instant, sleep_until};
 
-/// The response body for a disallowed cross-origin request. The server must check the origin itself: it
-/// accepts any `Content-Type`, so browsers can skip the CORS preflight.
-const ORIGIN_NOT_ALLOWED: &str = "the request origin is not allowed; add it to --cors\n";
-
 /// Strips the `/v3/` prefix or its older aliases from a path.
 pub(crate) fn method_path(path: &[u8]) -> Option<&[u8]> {
     let prefixes: [&[u8]; 3] = [b"/v3/", b"/v3beta/", b"/v3alpha/"];
@@ -39,8 +35,6 @@ pub(crate) async fn respond(
     let (head, incoming) = request.into_parts();
     let running = if head.method != Method::POST {
         Err(error::method_not_allowed("POST"))
-    } else if is_disallowed_origin(app, &head.headers) {
-        Err(error::plain_text_response(StatusCode::FORBIDDEN, ORIGIN_NOT_ALLOWED))
     } else {
         let running = InFlightCall::start_by_gateway_path(path, &app.handle.shared, &state.account);
         running.ok_or_else(|| error::plain_text_response(StatusCode::NOT_FOUND, "Not Found\n"))
@@ -105,20 +99,6 @@ pub(super) fn with_deadline(deadline: Option<Instant>, mut chunks: ResponseStrea
         Poll::Pending => chunks.poll_next_unpin(context),
     };
     stream::poll_fn(next).boxed()
-}
-
-/// Whether the request's `Origin` is neither this member's own nor allowed by CORS.
-fn is_disallowed_origin(app: &AppState, headers: &HeaderMap) -> bool {
-    is_cross_origin(headers) && app.cors.allow_origin_header(headers).is_none()
-}
-
-/// Whether a browser sent the request for a page of another site.
-pub(crate) fn is_cross_origin(headers: &HeaderMap) -> bool {
-    let Some(origin) = headers.get(header::ORIGIN) else {
-        return false;
-    };
-    let site = origin.to_str().ok().and_then(|origin| origin.split_once("://"));
-    site.is_none_or(|(_, site)| headers.get(header::HOST).is_none_or(|host| host != site))
 }
 
 fn json_response(status: StatusCode, body: Body) -> ApiResponse {

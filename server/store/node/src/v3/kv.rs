@@ -161,13 +161,19 @@ pub(super) async fn run_txn(call: &Call, txn: TxnRequest) -> Result<(ResponseHea
         None
     };
     let may_run = |permissions: &CallerPermissions<'_>, keyspace: &Keyspace| permissions.check_txn(&txn, keyspace);
-    let caller = call.authorize(may_run).await?.0;
+    let (hidden, caller) = {
+        let (caller, published) = call.authorize(may_run).await?;
+        (call.hidden_keys(&caller, &published), caller)
+    };
     let WriteResult { header, outcome } = if permit.is_some() || TxnCost::depends_on_state(&txn) {
         Box::pin(write_within_limits(call, caller, txn, permit)).await?
     } else {
         call.write(caller, V3Write::Txn(txn)).await?
     };
-    Ok((header, outcome.ok_or(Error::Timeout)?))
+
+    let mut outcome = outcome.ok_or(Error::Timeout)?;
+    outcome.hide(hidden);
+    Ok((header, outcome))
 }
 
 fn uses_many_leases(txn: &TxnRequest) -> bool {
@@ -249,7 +255,14 @@ async fn run_read_only_txn(call: &Call, txn: TxnRequest) -> Result<(ResponseHead
     } else {
         ReadConsistency::Linearizable
     };
-    let mut keyspace = Keyspace::clone(call.read(consistency, may_run).await?.1.view.v3());
+    let (mut keyspace, hidden) = {
+        let (caller, published) = call.read(consistency, may_run).await?;
+        (
+            Keyspace::clone(published.view.v3()),
+            call.hidden_keys(&caller, &published),
+        )
+    };
+
     let header = call.header_at(keyspace.revision());
     let outcome = if keyspace.check_cost(&txn, MAX_CHEAP_TXN_STEPS, 0).is_ok() {
         keyspace.txn(&txn)
@@ -261,5 +274,8 @@ async fn run_read_only_txn(call: &Call, txn: TxnRequest) -> Result<(ResponseHead
         })
         .await?
     };
-    Ok((header, outcome?))
+
+    let mut outcome = outcome?;
+    outcome.hide(hidden);
+    Ok((header, outcome))
 }

@@ -42,8 +42,8 @@ pub(super) async fn create_lease(call: &Call, request: LeaseGrantRequest) -> Res
 }
 
 pub(super) async fn revoke(call: Call, LeaseId { id }: LeaseId) -> Result<Done, RpcFailure> {
-    // A container's permission is not checked again at apply time, so it needs the lease's current keys.
-    if call.client.restricted().is_some() {
+    // Such a permission is not checked again at apply time, so it needs the lease's current keys.
+    if call.is_limited_by_connection() {
         call.wait_for_quorum_read().await?;
     }
     let (caller, _) = call
@@ -74,7 +74,7 @@ async fn renew(call: Arc<Call>, id: i64) -> Result<Bytes, RpcFailure> {
     let _renewal = call.connection_memory().track_memory(RENEWAL_OVERHEAD_BYTES);
     call.client.pace_streamed_request().await;
     // etcd lets any user renew any lease.
-    let is_user = call.client.restricted().is_none();
+    let is_user = !call.is_limited_by_connection();
     let may_renew = |permissions: &CallerPermissions<'_>, keyspace: &Keyspace| {
         if is_user {
             Ok(())
@@ -135,9 +135,13 @@ pub(super) async fn time_to_live(
 }
 
 pub(super) async fn leases(call: Call, _: Empty) -> Result<LeaseLeasesResponse, RpcFailure> {
-    let (_, published) = call.read(ReadConsistency::Linearizable, allow_any_user).await?;
+    let (caller, published) = call.read(ReadConsistency::Linearizable, allow_any_user).await?;
+    let hidden = call.hidden_keys(&caller, &published);
+    let is_visible = |lease: &Lease| hidden.is_empty() || !lease.keys().any(|key| hidden.contains(key));
+
+    let leases = published.view.v3().leases().filter(|(_, lease)| is_visible(lease));
     Ok(LeaseLeasesResponse {
         header: call.header(),
-        leases: published.view.v3().leases().map(|(id, _)| LeaseId { id }).collect(),
+        leases: leases.map(|(id, _)| LeaseId { id }).collect(),
     })
 }

@@ -10,7 +10,7 @@ use berth_etcd3::kv::{KeyValue, RangeRequest, RangeResponse};
 use berth_etcd3::{Message as _, ResponseHeader, json};
 use berth_grpc::Code;
 use berth_mvcc::{Keyspace, RangeResult, Span, check_range};
-use berth_store::{Access, CallerPermissions};
+use berth_store::CallerPermissions;
 use bytes::Bytes;
 use futures_util::{StreamExt as _, stream};
 use std::sync::Arc;
@@ -37,14 +37,17 @@ pub(super) async fn range(call: Call, mut request: RangeRequest) -> Result<Reply
         ReadConsistency::Linearizable
     };
     let span = Span::new(&request.key, &request.range_end);
-    let may_read = |permissions: &CallerPermissions<'_>, _: &Keyspace| permissions.check(span, Access::Read);
-    let keyspace = Arc::clone(call.read(consistency, may_read).await?.1.view.v3());
+    let may_read = |permissions: &CallerPermissions<'_>, _: &Keyspace| permissions.check_listing(span);
+    let (keyspace, hidden) = {
+        let (caller, published) = call.read(consistency, may_read).await?;
+        (Arc::clone(published.view.v3()), call.hidden_keys(&caller, &published))
+    };
     Metrics::add(&call.shared().v3.counts.ranges, 1);
 
     let header = call.header_at(keyspace.revision());
     let encoding = call.encoding;
     let is_cheap = keyspace.is_cheap_range(&request);
-    let read = move || ChunkedRangeResponse::new(keyspace.range(&request)?, header, encoding);
+    let read = move || ChunkedRangeResponse::new(keyspace.range_without(&request, hidden)?, header, encoding);
     let listing = if is_cheap {
         read()?
     } else {

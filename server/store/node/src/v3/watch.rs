@@ -11,7 +11,7 @@ use crate::v3_shared::WatchNotifier;
 use berth_etcd3::watch::{Filter, WatchCreateRequest, WatchRequest, WatchResponse};
 use berth_etcd3::{Error, Message as _};
 use berth_grpc::Code;
-use berth_mvcc::{Batch, Change, EventEncoder, Keyspace, WatchCompacted, WatchSlot, WatchSpec};
+use berth_mvcc::{Batch, Change, EventEncoder, HiddenKeys, Keyspace, WatchCompacted, WatchSlot, WatchSpec};
 use berth_store::{Access, Caller, CallerPermissions};
 use bytes::Bytes;
 use futures_util::stream;
@@ -82,6 +82,7 @@ struct Watch {
     _charge: MemoryGuard,
     _permit: Option<tokio::sync::OwnedSemaphorePermit>,
     interest: WatchSpec,
+    hidden: HiddenKeys,
     caller: Caller,
     with_previous: bool,
     in_fragments: bool,
@@ -248,8 +249,7 @@ impl WatchStream {
 
         self.call.client.pace_streamed_request().await;
         self.call.client.narrow_prefix(&mut interest.key, &mut interest.end);
-        let may_read =
-            |permissions: &CallerPermissions<'_>, _: &Keyspace| permissions.check(interest.span(), Access::Read);
+        let may_read = |permissions: &CallerPermissions<'_>, _: &Keyspace| permissions.check_listing(interest.span());
         let (caller, published) = self
             .call
             .authorize(may_read)
@@ -298,6 +298,7 @@ impl WatchStream {
             _permit: permit,
             slot,
             interest,
+            hidden: self.call.hidden_keys(&caller, &published),
             caller,
             with_previous: request.prev_kv,
             in_fragments: request.fragment,
@@ -449,10 +450,11 @@ impl WatchStream {
         }
     }
 
-    fn queue_event_batch(&mut self, id: i64, batch: Batch) {
+    fn queue_event_batch(&mut self, id: i64, mut batch: Batch) {
         let Some(watch) = self.open.get_mut(&id) else {
             return;
         };
+        batch.omit(watch.hidden);
         if batch.more {
             self.watches_with_events.push_back(id);
         }

@@ -167,8 +167,10 @@ fn cors_headers_are_set_on_all_responses_for_allowed_origins() {
             (&any, "", allowed("*")),
         ] {
             let response = request_with_headers(server, request, origin, "");
+            let is_unlisted_site = !origin.is_empty() && expected == none;
+            let status = if is_unlisted_site { 403 } else { status };
             assert!(
-                response.status == status || (request.starts_with("PUT") && response.status == 200),
+                response.status == status || (status == 201 && response.status == 200),
                 "{request}: {response:?}"
             );
             assert_eq!(cors_headers(&response), expected, "{request} {origin}");

@@ -3,7 +3,7 @@
 use crate::client::{Client, HttpResponse, Server};
 use berth_wire::access::{ClientInfo, Identity, KEYS_URL, KeyScope, Person, Role};
 
-fn container(project: &str) -> ClientInfo {
+pub(crate) fn container(project: &str) -> ClientInfo {
     ClientInfo::container(KeyScope {
         name: format!("{project}-web"),
         read: vec![
@@ -16,18 +16,18 @@ fn container(project: &str) -> ClientInfo {
     })
 }
 
-fn person(role: Role) -> ClientInfo {
+pub(crate) fn person(role: Role) -> ClientInfo {
     ClientInfo {
         identity: Identity::Person(Person {
             name: "ops".to_owned(),
             role,
         }),
         url: "https://192.0.2.1:3379".to_owned(),
-        address: None,
+        ..ClientInfo::default()
     }
 }
 
-fn post(mut client: Client, target: &str, headers: &str, body: &[u8]) -> HttpResponse {
+pub(crate) fn post(mut client: Client, target: &str, headers: &str, body: &[u8]) -> HttpResponse {
     let head = format!(
         "POST {target} HTTP/1.1\r\nHost: test\r\n{headers}Content-Length: {}\r\n\r\n",
         body.len()
@@ -38,95 +38,6 @@ fn post(mut client: Client, target: &str, headers: &str, body: &[u8]) -> HttpRes
         response.body = client.read_chunk().unwrap_or_default();
     }
     response
-}
-
-/// The quoted strings of a line of source code.
-fn quoted(line: &str) -> impl Iterator<Item = &str> {
-    line.split('"').skip(1).step_by(2)
-}
-
-#[test]
-fn every_route_is_denied_unless_listed() {
-    let both = "/v2/members /v2/members/ /v2/members/x /v2/machines /v2/stats/self /version /health /livez /livez/x /readyz /readyz/x";
-    let pages = "/v2/auth/enable /v2/stats/leader /v2/stats/store /berth/members /berth/hosts /berth/hosts/x /ui /ui/ /ui/x \
-                 /mod/v2/lock/x /mod/v2/leader/x /metrics /v2/keys/x /berth/problems /berth/history";
-    let source = include_str!("../../src/clients.rs").lines();
-    let routes = source.filter(|line| line.contains(".route(")).flat_map(quoted);
-    let routes = routes.map(|route| {
-        route
-            .split_once('{')
-            .map_or(route.to_owned(), |(start, _)| format!("{start}x"))
-    });
-    let routes: Vec<String> = routes.chain(["/v2/keys/x".to_owned()]).collect();
-    assert!(routes.len() > 30, "{routes:?}");
-    let server = Server::start();
-    for (client, readable) in [
-        (container("shop"), both.to_owned()),
-        (person(Role::ReadOnly), format!("{both} {pages}")),
-    ] {
-        for route in &routes {
-            for method in ["GET", "PUT", "POST", "DELETE"] {
-                let response = server.client_as(&client).request(method, route, "");
-                let is_open = method == "GET" && readable.split(' ').any(|open| open == route);
-                assert_eq!(
-                    ![401, 405].contains(&response.status),
-                    is_open,
-                    "{method} {route}: {response:?}"
-                );
-            }
-        }
-        let (json, write) = (
-            "Content-Type: application/json\r\n",
-            br#"{"writes":[{"action":"set","key":"/x"}]}"#,
-        );
-        assert_eq!(
-            post(server.client_as(&client), "/berth/transaction", json, write).status,
-            401
-        );
-    }
-    assert!(server.request("GET", "/v2/keys/", "").json()["node"]["nodes"].is_null());
-}
-
-#[test]
-fn every_v3_method_is_denied_for_a_foreign_key_unless_listed() {
-    let both = "LeaseTimeToLive MemberList Status Alarm AuthStatus";
-    let source = include_str!("../../src/v3/services.rs").lines();
-    let methods = source.filter_map(|line| line.split_once(" [\"").filter(|(start, _)| start.ends_with('"')));
-    let methods: Vec<_> = methods
-        .map(|(start, rest)| (quoted(start).last().unwrap(), rest.split('"').next().unwrap()))
-        .collect();
-    assert!(methods.len() > 45, "{methods:?}");
-    let server = Server::start();
-    for (client, open) in [
-        (
-            container("shop"),
-            format!("{both} LeaseGrant LeaseRevoke LeaseKeepAlive"),
-        ),
-        (
-            person(Role::ReadOnly),
-            format!("{both} Range Watch LeaseLeases Leader Observe"),
-        ),
-    ] {
-        // The key is `x`, and `x/1` leads its election.
-        post(server.client(), "/v3/kv/put", "", br#"{"key":"eC8x"}"#);
-        for (method, path) in &methods {
-            let body = match *method {
-                "Range" | "Put" | "DeleteRange" | "Unlock" => r#"{"key":"eA=="}"#,
-                "Txn" => r#"{"success":[{"request_put":{"key":"eA=="}}]}"#,
-                "Watch" => r#"{"create_request":{"key":"eA=="}}"#,
-                "Lock" | "Campaign" | "Leader" | "Observe" => r#"{"name":"eA=="}"#,
-                "Proclaim" | "Resign" => r#"{"leader":{"name":"eA==","key":"eC8x","rev":2}}"#,
-                _ => "{}",
-            };
-            let response = post(server.client_as(&client), &format!("/v3/{path}"), "", body.as_bytes());
-            let is_denied = response.status == 403 || response.body.contains("permission denied");
-            assert_eq!(
-                !is_denied,
-                open.split(' ').any(|open| open == *method),
-                "{method}: {response:?}"
-            );
-        }
-    }
 }
 
 #[test]

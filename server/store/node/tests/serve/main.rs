@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
 mod admin;
+mod callers;
 mod client;
 mod consul;
 mod fast_path;
@@ -13,5 +14,6 @@ mod keys;
 mod lifecycle;
 mod limits;
 mod locks;
+mod ordinary_users;
 mod routes;
 mod watches;

@@ -32,7 +32,7 @@ async fn an_older_member_never_gets_the_request_of_an_identified_client() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let members = vec![listener.local_addr().unwrap().to_string()];
     let key = Arc::new(RwLock::new(HeaderValue::from_static("key")));
-    let upstreams = Upstreams::new(transport, members, key, None).unwrap();
+    let upstreams = Upstreams::new(transport, members, key, WebPages::default()).unwrap();
 
     let scope = KeyScope {
         name: "web".to_owned(),

@@ -13,6 +13,7 @@ pub(crate) struct RequestHead<'a> {
     pub(crate) method: Method,
     pub(crate) path: &'a str,
     pub(crate) query: &'a [u8],
+    pub(crate) host: &'a [u8],
     pub(crate) content_type: Option<&'a [u8]>,
     /// Body length in bytes.
     pub(crate) body_length: usize,
@@ -68,6 +69,7 @@ pub(crate) fn parse(bytes: &[u8]) -> HeadParseResult<'_> {
         method: method.clone(),
         path,
         query: query.as_bytes(),
+        host: b"",
         content_type: None,
         body_length: 0,
         length: 0,
@@ -146,10 +148,12 @@ fn parse_header<'a>(
     match name.len() {
         4 if is(b"host") && std::mem::replace(&mut seen.host, true) => return Err(NotFastPath),
         4 if is(b"host") && value.starts_with(berth_wire::access::KEYS_HOST.as_bytes()) => return Err(NotFastPath),
+        4 if is(b"host") => head.host = value,
         2 if is(b"te") => return Err(NotFastPath),
 
-        // Leave requests with `Expect` or `Origin` (CORS) to hyper.
+        // Leave requests with `Expect`, and those of browsers, to hyper.
         6 if is(b"expect") || is(b"origin") => return Err(NotFastPath),
+        14 if is(b"sec-fetch-site") => return Err(NotFastPath),
         7 if is(b"upgrade") || is(b"trailer") => return Err(NotFastPath),
         10 if is(b"connection") && !value.eq_ignore_ascii_case(b"keep-alive") => return Err(NotFastPath),
         // Authentication is handled on the hyper path.

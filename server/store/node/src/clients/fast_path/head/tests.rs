@@ -49,6 +49,7 @@ fn other_http_features_fall_back_to_hyper() {
         "Connection: keep-alive, upgrade",
         "Authorization: Basic cm9vdDpyb290",
         "Origin: http://page",
+        "Sec-Fetch-Site: cross-site",
         "Host: x",
         "TE: trailers",
         "Trailer: x",
