@@ -388,7 +388,7 @@ pub struct EngineFlags {
     pub consul_addr: Option<SocketAddr>,
 }
 
-/// Whoever reaches that port reads all attributes, without credentials.
+/// That port has no credentials, so it serves only clients whose user the kernel knows.
 fn parse_loopback_address(text: &str) -> Result<SocketAddr, &'static str> {
     let address = text.parse().ok().filter(|one: &SocketAddr| one.ip().is_loopback());
     address.ok_or("expected a loopback address with a port, such as 127.0.0.1:8500")

@@ -18,7 +18,7 @@ mod query;
 mod registry;
 mod unserved;
 
-use berth_access::audit;
+use berth_access::{LocalUser, audit};
 use berth_services::registrations::Services;
 use berth_wire::access::{KEYS_HOST, KEYS_PORT};
 use berth_wire::registration::details::CheckStatus;
@@ -222,7 +222,8 @@ async fn serve(client: Client<'_>, route: Route<'_>, head: &Parts, body: Incomin
         return Err(Refusal::wrong_method(&head.method, route.method()));
     }
 
-    let query = Query::parse(head.uri.query())?;
+    let mut query = Query::parse(head.uri.query())?;
+    query.selection.is_local_user = head.extensions.get::<LocalUser>().is_some();
     let is_pretty = query.selection.is_pretty;
     Ok(json_response(match route {
         Route::List(list) => return answers::respond(client, list, query).await,
