@@ -125,10 +125,7 @@ fn invalid_check_labels_are_rejected_by_name() {
             "berth.check.tcp=http",
             "invalid berth.check.tcp: \"http\": a port is a number",
         ),
-        (
-            "berth.check.ftp=21",
-            "invalid berth.check.ftp: \"21\": the checks are tcp, http",
-        ),
+        ("berth.check.ftp=21", "unknown label berth.check.ftp: did you mean"),
         ("berth.drain=soon", "invalid berth.drain: \"soon\": expected a duration"),
         ("berth.drain=11m", "invalid berth.drain: \"11m\": expected a duration"),
     ] {

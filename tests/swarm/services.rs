@@ -9,6 +9,7 @@ pub(crate) mod fixture;
 mod image_mounts;
 mod images;
 mod jobs;
+mod label_names;
 mod lag;
 mod layout;
 mod lifecycle;

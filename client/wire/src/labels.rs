@@ -1,5 +1,7 @@
 //! The labels on whose meaning Compose, the scheduler and the engine must agree.
 
+pub mod known;
+
 use std::collections::BTreeMap;
 
 /// The label that Compose puts on the containers, networks and volumes of a project.

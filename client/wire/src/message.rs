@@ -14,6 +14,7 @@
 mod layout;
 pub mod older_hosts;
 mod remedy;
+mod spelling;
 
 use std::borrow::Cow;
 use std::fmt;
@@ -23,6 +24,7 @@ use serde::{Deserialize, Serialize};
 
 pub use layout::WIDTH;
 pub use remedy::Remedy;
+pub use spelling::closest_name;
 
 /// Builds a [`Message`] as `format!` builds a string. Each positional argument is a [`Fragment`], and hands its
 /// remedies on. Anything else is named in the template, as in `{host}`.

@@ -123,6 +123,8 @@ pub(crate) enum Failure {
     EmptyConfig,
     #[error("{}", route_without_service().text())]
     RouteWithoutService,
+    #[error("{0}")]
+    UnknownLabel(berth_wire::labels::known::UnknownLabel),
     #[error("refusing to create an ambiguous tag using digest algorithm as name")]
     DigestAsName,
     #[error("No such image: {0}")]
@@ -180,6 +182,7 @@ impl Fragment for Failure {
             | Self::NoSuchObject(..)
             | Self::Unsupported(..)
             | Self::EmptyConfig
+            | Self::UnknownLabel(..)
             | Self::DigestAsName
             | Self::NoSuchImage(..)
             | Self::StartWithBody

@@ -25,6 +25,7 @@ use berth_scheduler::services::{guard, protection, swarm_id};
 use berth_scheduler::{CommandError, State};
 use berth_wire::docker::nullable;
 use berth_wire::ids::{HostId, ServiceId};
+use berth_wire::labels::known;
 use berth_wire::maps::CollectMap as _;
 use berth_wire::message::Message;
 use berth_wire::order::{KeptService, PINS_LABEL, Pins, Ticket};
@@ -383,6 +384,7 @@ async fn deploy_spec(
 
     // A dry run reports conflicts before the pull, which can take minutes.
     let dry_run = request.prepare(&before, &Images::unknown())?;
+    check_label_names(&before, id, &dry_run.parsed)?;
     command(&before.state, &dry_run)?;
     super::https::check_certificate(joined, id, &dry_run.parsed).await?;
 
@@ -411,6 +413,18 @@ async fn deploy_spec(
         messages(joined.store.warnings(&after, &joined.identity.id)),
     ]
     .concat())
+}
+
+/// Rejects an unknown `berth.` label, unless the service `id` has it already: scaling and restarting send it back.
+fn check_label_names(state: &State, id: &ServiceId, parsed: &ParsedSpec) -> Result<(), ClusterError> {
+    let service = state.services.all.get(id).map(|service| &*service.value);
+    let none = BTreeMap::new();
+    let of_service = service.map_or(&none, |service| &service.current.spec.labels);
+    let of_container = service.map_or(&none, |service| &service.container().labels);
+
+    known::check_names(&parsed.spec.labels, of_service)
+        .and_then(|()| known::check_names(&parsed.spec.task_template.container_spec.labels, of_container))
+        .map_err(|unknown| ClusterError::bad_request(unknown.to_string()))
 }
 
 fn messages(warnings: impl IntoIterator<Item = impl Into<Message>>) -> Vec<Message> {

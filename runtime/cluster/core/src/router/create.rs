@@ -1,7 +1,7 @@
 //! Container creation on the cluster socket: the request is written to the store, the scheduler picks a host,
 //! and the client gets its response once that host has created the container.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,6 +13,7 @@ use berth_scheduler::{
 use berth_wire::docker::{CreateRequest, CreateResponse};
 use berth_wire::https::HTTPS_LABEL;
 use berth_wire::ids::{ContainerId, HostId};
+use berth_wire::labels::known;
 use berth_wire::message;
 use berth_wire::message::{Advised, Fragment as _, Message};
 use http::StatusCode;
@@ -87,6 +88,7 @@ impl Router {
             }
             return rejected_by_engine();
         };
+        self.check_label_names(labels, &image.id, &image_host).await?;
         self.resolve_image_mounts(&mut request, &parsed).await?;
 
         self.check_name(&request.name, None).await?;
@@ -131,6 +133,23 @@ impl Router {
             warnings,
         };
         Route::json_with_status(StatusCode::CREATED, &advice.with_document(response))
+    }
+
+    /// Rejects an unknown `berth.` label that is not the image's. The engines check none for the agent, so that a
+    /// container that is already placed can always move.
+    async fn check_label_names(
+        &self,
+        labels: &BTreeMap<String, String>,
+        image_id: &str,
+        image_host: &HostId,
+    ) -> Result<(), ClusterError> {
+        if labels.keys().all(|name| known::check_name(name).is_ok()) {
+            return Ok(());
+        }
+
+        let image = self.engines.for_host(image_host).image(image_id).await?;
+        let inherited = image.map(|image| image.config.labels).unwrap_or_default();
+        known::check_names(labels, &inherited).map_err(|unknown| ClusterError::bad_request(unknown.to_string()))
     }
 
     /// Waits until the store says that `host` has the volumes of a new container. Returns a warning about the first

@@ -6,6 +6,7 @@ use axum::body::Body;
 use berth_engine::{AssignedIds, is_host_platform};
 use berth_wire::docker::{ContainerConfig, CreateRequest, CreateResponse};
 use berth_wire::https::HTTPS_LABEL;
+use berth_wire::labels::known;
 use http::{Request, StatusCode};
 
 use super::params::Params;
@@ -28,9 +29,8 @@ pub(crate) async fn create(api: &Arc<Api>, params: &Params, request: Request<Bod
         image: params.get("berth-image").map(ToOwned::to_owned),
     };
     // Only the cluster's agent assigns IDs: to tasks, and to containers that the router has accepted.
-    let routes = request.config.labels.get(HTTPS_LABEL);
-    if identity.id.is_none() && routes.is_some_and(|routes| !routes.is_empty()) {
-        return Err(Failure::RouteWithoutService);
+    if identity.id.is_none() {
+        check_labels(api, &request.config).await?;
     }
     let created = api.engine.containers().create_with_id(identity, name, request).await?;
     json(
@@ -40,6 +40,20 @@ pub(crate) async fn create(api: &Arc<Api>, params: &Params, request: Request<Bod
             warnings: created.warnings,
         },
     )
+}
+
+/// Rejects the labels that nothing would obey: a route, and an unknown `berth.` label that is not the image's.
+async fn check_labels(api: &Api, config: &ContainerConfig) -> Result<(), Failure> {
+    let labels = &config.labels;
+    if labels.get(HTTPS_LABEL).is_some_and(|routes| !routes.is_empty()) {
+        return Err(Failure::RouteWithoutService);
+    }
+
+    if labels.keys().any(|name| known::check_name(name).is_err()) {
+        let image = api.engine.images().find(&config.image).await?;
+        known::check_names(labels, &image.config.labels).map_err(Failure::UnknownLabel)?;
+    }
+    Ok(())
 }
 
 /// The cluster-assigned ID of a container or network. It is used in directory and interface names, so only 64

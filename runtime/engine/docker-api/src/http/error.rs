@@ -54,6 +54,7 @@ fn error_status(failure: &Failure) -> StatusCode {
         | Failure::TooOld(_)
         | Failure::EmptyConfig
         | Failure::RouteWithoutService
+        | Failure::UnknownLabel(_)
         | Failure::SearchLimit(_)
         | Failure::SearchScheme(_)
         | Failure::StartWithBody
