@@ -78,6 +78,37 @@ fn supports_commands_used_by_ci_scripts() {
 
 /// A hook that works only once, such as `createdb`, must not keep its service down.
 #[test]
+fn deletions_spare_the_data_of_inactive_profiles() {
+    let fixture = ComposeFixture::new();
+    let file = "\
+x-idle: &idle {image: app, command: 'true'}
+services:
+  web: {<<: *idle, volumes: ['web:/data']}
+  db: {<<: *idle, volumes: ['db:/data'], profiles: [db]}
+  tool: {<<: *idle, volumes: ['tool:/data'], profiles: [tool]}
+volumes: {web: {}, db: {}, tool: {}}
+";
+    fixture.write_project_file("compose.yaml", file);
+    let compose = |args: &str| fixture.compose(&args.split(' ').collect::<Vec<_>>());
+    compose("--profile * create").ok();
+
+    compose("--profile tool rm -fv").ok();
+    assert_eq!(compose("ps -a --services").ok(), "db");
+
+    let down = compose("--profile tool down -v");
+    down.ok();
+    for (volume, is_removed) in [("web", true), ("tool", true), ("db", false)] {
+        let line = format!("Volume shop_{volume}: Removed");
+        assert_eq!(down.stderr.contains(&line), is_removed, "{down:?}");
+    }
+    assert!(
+        compose("--profile * down -v")
+            .stderr
+            .contains("Volume shop_db: Removed")
+    );
+}
+
+#[test]
 fn a_failed_post_start_leaves_its_container_running_and_a_restart_repeats_it() {
     let fixture = ComposeFixture::new();
     fixture.write_project_file(

@@ -222,6 +222,8 @@ fn load_options(args: &ComposeArgs) -> Result<LoadOptions, Failure> {
         profiles: args.profiles.clone(),
         services: Vec::new(),
         compatibility: args.compatibility,
+        includes_inactive: false,
+        tolerates_mistakes: false,
     })
 }
 

@@ -3,7 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
+use crate::budget::Budget;
 use crate::definitions::{ConfigOrSecret, Network, Volume};
+use crate::error::{Result, SourceLocation};
 use crate::interpolate::Warnings;
 use crate::load::{FileVariables, LoadEnvironment};
 
@@ -11,6 +13,7 @@ use crate::load::{FileVariables, LoadEnvironment};
 pub(crate) struct ServiceParseContext<'a> {
     pub(crate) environment: &'a dyn LoadEnvironment,
     pub(crate) warnings: &'a Warnings,
+    pub(crate) budget: &'a Budget,
     pub(crate) file_vars: &'a FileVariables,
     pub(crate) project: &'a str,
     pub(crate) separator: char,
@@ -21,4 +24,24 @@ pub(crate) struct ServiceParseContext<'a> {
     pub(crate) volumes: &'a BTreeMap<String, Volume>,
     pub(crate) configs: &'a BTreeMap<String, ConfigOrSecret>,
     pub(crate) secrets: &'a BTreeMap<String, ConfigOrSecret>,
+}
+
+impl ServiceParseContext<'_> {
+    /// Gives each name without a value that of the project's variable, if there is one.
+    pub(crate) fn fill_in(
+        &self,
+        variables: &mut BTreeMap<String, Option<String>>,
+        location: &SourceLocation,
+    ) -> Result<()> {
+        for (name, value) in variables.iter_mut().filter(|(_, value)| value.is_none()) {
+            *value = self.file_vars.get(self.environment, name);
+            self.spend_text(value.as_ref().map_or(0, String::len), location)?;
+        }
+        Ok(())
+    }
+
+    /// Counts a text that the key at `location` copies into its service.
+    pub(crate) fn spend_text(&self, bytes: usize, location: &SourceLocation) -> Result<()> {
+        self.budget.spend_text(bytes).map_err(|exceeded| exceeded.at(location))
+    }
 }

@@ -45,6 +45,20 @@ pub struct ConfigOrSecret {
     pub source: ConfigOrSecretSource,
 }
 
+impl ConfigOrSecret {
+    /// About how much memory a copy takes.
+    pub(crate) fn text_bytes(&self) -> usize {
+        let source = match &self.source {
+            ConfigOrSecretSource::File(text)
+            | ConfigOrSecretSource::Text(text)
+            | ConfigOrSecretSource::Missing(text) => text.len(),
+            ConfigOrSecretSource::External => 0,
+        };
+        let labels: usize = self.labels.iter().map(|(name, value)| name.len() + value.len()).sum();
+        self.name.len() + labels + source
+    }
+}
+
 /// The source of a config or secret.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ConfigOrSecretSource {

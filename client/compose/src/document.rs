@@ -1,66 +1,170 @@
-//! Renders a project as the single document that `compose config` prints. Parsing it again yields the same project.
+//! Renders a project as the single document that `compose config` prints, in Docker Compose's normalized form.
+//! Parsing it again yields the same project.
 
-use serde_json::{Map as Object, Value as Json};
+mod long_forms;
+mod typed;
 
+use std::collections::BTreeSet;
+
+use berth_wire::https::{CERTIFICATE_LABEL, USERS_LABEL};
+use serde_json::{Map, Value as Json, json};
+
+use crate::definitions::DEFAULT_NETWORK;
 use crate::fields::parse_bool;
 use crate::project::Project;
-use crate::tree::{Map, Node, Value};
+use crate::schema::{self, Shape};
+use crate::tree::Value;
+
+type Object = Map<String, Json>;
 
 /// Spaces per indentation level.
 const INDENT: usize = 2;
 
+/// The top-level keys with which the YAML begins.
+const LEADING_KEYS: [&str; 6] = ["name", "services", "networks", "volumes", "secrets", "configs"];
+
+/// Docker Compose's JSON has a few empty values that its YAML lacks, and extensions only at the top level.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Format {
+    Json,
+    Yaml,
+}
+
 impl Project {
-    /// The merged Compose files as one JSON document.
+    /// The project as one JSON document.
     #[must_use]
     pub fn to_json(&self) -> Json {
-        let mut top = map_to_json(&self.top);
-        top.insert("name".to_owned(), Json::String(self.name.clone()));
-        top.remove("version");
-        if let Some(Json::Object(services)) = top.get_mut("services") {
-            services.retain(|name, _| self.services.contains_key(name));
+        Json::Object(self.document(Format::Json))
+    }
+
+    /// The project as one YAML document.
+    #[must_use]
+    pub fn to_yaml(&self) -> String {
+        let mut document = self.document(Format::Yaml);
+        let mut text = String::new();
+        for key in LEADING_KEYS {
+            if let Some(value) = document.remove(key) {
+                text.push_str(&format!("{key}:"));
+                write_nested(&value, 0, &mut text);
+            }
         }
-        Json::Object(top)
+        write_yaml(&Json::Object(document), 0, &mut text);
+        text
     }
 
     /// The profiles of all services, also the inactive ones.
     #[must_use]
-    pub fn profiles(&self) -> std::collections::BTreeSet<String> {
-        let top = map_to_json(&self.top);
-        let services = top.get("services").and_then(Json::as_object).into_iter().flatten();
-        let lists = services.filter_map(|(_, service)| service.get("profiles")?.as_array());
-        lists.flatten().filter_map(Json::as_str).map(str::to_owned).collect()
-    }
-
-    /// The merged Compose files as YAML.
-    #[must_use]
-    pub fn to_yaml(&self) -> String {
-        let mut text = String::new();
-        write_yaml(&self.to_json(), 0, &mut text);
-        text
-    }
-}
-
-fn map_to_json(map: &Map) -> Object<String, Json> {
-    map.iter()
-        .map(|(name, node)| (name.clone(), node_to_json(node)))
-        .collect()
-}
-
-fn node_to_json(node: &Node) -> Json {
-    match &node.value {
-        Value::Null => Json::Null,
-        Value::List(list) => Json::Array(list.iter().map(node_to_json).collect()),
-        Value::Map(map) => Json::Object(map_to_json(map)),
-        Value::Text { text, plain } => {
-            let number = text.parse::<i64>().ok().filter(|number| number.to_string() == *text);
-            match (plain, text.as_str(), number) {
-                (true, "true", _) => Json::Bool(true),
-                (true, "false", _) => Json::Bool(false),
-                (true, _, Some(number)) => number.into(),
-                // Escape `$`, so that it is not interpolated when the output is parsed again.
-                _ => Json::String(text.replace('$', "$$")),
+    pub fn profiles(&self) -> BTreeSet<String> {
+        let services = self.top.get("services").and_then(|services| services.as_map());
+        let mut profiles = BTreeSet::new();
+        for service in services.into_iter().flat_map(|services| services.values()) {
+            if let Some(Value::List(names)) = service.get("profiles").map(|list| &list.value) {
+                profiles.extend(names.iter().filter_map(|name| name.as_text().map(str::to_owned)));
             }
         }
+        profiles
+    }
+
+    fn document(&self, format: Format) -> Object {
+        let mut services = Object::new();
+        for (name, service) in &self.services {
+            let node = self.top.get("services").and_then(|services| services.get(name));
+            let keys = node.and_then(|node| node.as_map());
+            let mut object = keys
+                .map(|keys| typed::mapping(keys, schema::SERVICE, format))
+                .unwrap_or_default();
+            long_forms::complete_service(&mut object, service, format);
+            services.insert(name.clone(), Json::Object(object));
+        }
+
+        let mut document = Object::new();
+        for section in ["networks", "volumes", "secrets", "configs"] {
+            let keys = BTreeSet::from_iter(services.values().flat_map(|service| used_keys(service, section)));
+            let definitions = keys
+                .into_iter()
+                .filter_map(|key| Some((key.to_owned(), self.definition(section, key, format)?)));
+            let definitions: Object = definitions.collect();
+            if !definitions.is_empty() {
+                document.insert(section.to_owned(), Json::Object(definitions));
+            }
+        }
+
+        let kept = self
+            .top
+            .iter()
+            .filter(|(key, _)| schema::is_extension(key) || *key == "jobs");
+        document.extend(kept.map(|(key, node)| (key.clone(), typed::untyped(node))));
+        document.insert("name".to_owned(), json!(self.name));
+        document.insert("services".to_owned(), Json::Object(services));
+        document.values_mut().for_each(escape_dollars);
+        document
+    }
+
+    /// An entry of a top-level section, with its full name; `None` if the project lacks it.
+    fn definition(&self, section: &str, key: &str, format: Format) -> Option<Json> {
+        let node = self.top.get(section).and_then(|entries| entries.get(key));
+        let Some(Shape::Named(Shape::Mapping(keys))) = schema::shape_of(schema::TOP_LEVEL, section) else {
+            return None;
+        };
+        if node.is_none() && (section, key) != ("networks", DEFAULT_NETWORK) {
+            return None;
+        }
+
+        let given = node.and_then(|node| node.as_map());
+        let mut object = given
+            .map(|given| typed::mapping(given, keys, format))
+            .unwrap_or_default();
+        if let Some(external) = object.get_mut("external") {
+            let name = std::mem::replace(external, json!(true)).get("name").cloned();
+            let name = name.or_else(|| object.remove("name"));
+            object.insert("name".to_owned(), name.unwrap_or_else(|| json!(key)));
+        }
+        object
+            .entry("name")
+            .or_insert_with(|| json!(format!("{}_{key}", self.name)));
+        if section == "networks" {
+            long_forms::settle_empty(&mut object, "ipam", json!({}), format);
+        }
+        Some(Json::Object(object))
+    }
+}
+
+/// The entries of a top-level section that a service refers to. Docker Compose prints no others.
+fn used_keys<'a>(service: &'a Json, section: &str) -> Vec<&'a str> {
+    let sources = |list: &'a Json| {
+        let items = list.as_array().into_iter().flatten();
+        items
+            .filter(|item| item["type"] != "bind")
+            .filter_map(|item| item["source"].as_str())
+    };
+
+    match section {
+        "networks" => Vec::from_iter(
+            service[section]
+                .as_object()
+                .into_iter()
+                .flatten()
+                .map(|(key, _)| key.as_str()),
+        ),
+        "secrets" => {
+            let of_routes = [&service["labels"], &service["deploy"]["labels"]]
+                .into_iter()
+                .flat_map(|labels| [&labels[CERTIFICATE_LABEL], &labels[USERS_LABEL]])
+                .filter_map(Json::as_str);
+            let mounted = sources(&service[section]).chain(sources(&service["build"][section]));
+            mounted.chain(of_routes).collect()
+        }
+        _ => sources(&service[section]).collect(),
+    }
+}
+
+/// Doubles each `$` of a value, so that it is not interpolated when the output is parsed again.
+fn escape_dollars(value: &mut Json) {
+    match value {
+        Json::String(text) if text.contains('$') => *text = text.replace('$', "$$"),
+        Json::Array(list) => list.iter_mut().for_each(escape_dollars),
+        Json::Object(object) => object.values_mut().for_each(escape_dollars),
+        Json::Null | Json::Bool(_) | Json::Number(_) | Json::String(_) => {}
     }
 }
 

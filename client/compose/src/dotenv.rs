@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use crate::budget::Budget;
 use crate::error::{Result, SourceLocation};
 use crate::interpolate::{InterpolationError, VariableLookup, Warnings, substitute};
 
@@ -18,6 +19,7 @@ struct DotenvParser<'a> {
     line: usize,
     variables: VariableLookup<'a>,
     warnings: &'a Warnings,
+    budget: &'a Budget,
     parsed: &'a mut BTreeMap<String, String>,
 }
 
@@ -29,6 +31,7 @@ pub(crate) fn parse(
     variables: VariableLookup<'_>,
     parsed: &mut BTreeMap<String, String>,
     warnings: &Warnings,
+    budget: &Budget,
 ) -> Result<()> {
     let mut lines = DotenvParser {
         file,
@@ -36,6 +39,7 @@ pub(crate) fn parse(
         line: 1,
         variables,
         warnings,
+        budget,
         parsed,
     };
     while lines.parse_next_entry()? {}
@@ -61,6 +65,11 @@ impl DotenvParser<'_> {
         }
     }
 
+    fn spend_variable(&self, value_bytes: usize) -> Result<()> {
+        let spent = self.budget.spend_variable(value_bytes);
+        spent.map_err(|exceeded| exceeded.at(&self.location()))
+    }
+
     /// Advances by `length` bytes.
     fn skip(&mut self, length: usize) {
         let (gone, rest) = self.rest.split_at(length);
@@ -83,27 +92,30 @@ impl DotenvParser<'_> {
             return Ok(true);
         }
 
-        let line = self.rest.lines().next().unwrap_or_default();
-        let text = match line.strip_prefix("export") {
+        // One line can have many quoted values, so the search ends with the name.
+        let end = self.rest.find(['=', ':', '\n']).unwrap_or(self.rest.len());
+        let name = match self.rest[..end].trim_end().strip_prefix("export") {
             Some(rest) if rest.starts_with(char::is_whitespace) => rest.trim_start(),
-            Some(_) | None => line,
+            Some(_) | None => self.rest[..end].trim_end(),
         };
-        let end = text.find(['=', ':']).unwrap_or(text.len());
-        let name = text[..end].trim_end().to_owned();
+        let name = name.to_owned();
         if name.is_empty() || name.contains(char::is_whitespace) {
+            let line = self.rest.lines().next().unwrap_or_default();
             return Err(self.location().error(format!("{line:?}: expected NAME=VALUE")));
         }
 
         // A name without a value passes on the environment's, if there is one.
-        if end == text.len() {
-            self.skip_line();
+        if !self.rest[end..].starts_with(['=', ':']) {
             if let Some(value) = (self.variables)(&name) {
+                self.spend_variable(value.len())?;
                 self.parsed.insert(name, value);
             }
+            self.skip_line();
             return Ok(true);
         }
 
-        self.skip(line.len() - text.len() + end + 1);
+        self.spend_variable(0)?;
+        self.skip(end + 1);
         self.skip(self.rest.len() - self.rest.trim_start_matches([' ', '\t', '\r']).len());
         let value = match self.rest.chars().next() {
             Some(quote @ ('\'' | '"')) => self.parse_quoted_value(&name, quote)?,
@@ -165,9 +177,11 @@ impl DotenvParser<'_> {
             self.warnings.add(&location, &message);
         };
         // On an interpolation syntax error, keep the value as is: an unescaped `$` is common in passwords.
-        match substitute(text, &lookup, &missing) {
+        match substitute(text, &lookup, self.budget, &missing) {
             Ok(value) => Ok(value),
-            Err(InterpolationError::Required(message)) => Err(location.error(format!("{name}: {message}"))),
+            Err(error @ (InterpolationError::Required(_) | InterpolationError::TooLarge(_))) => {
+                Err(location.error(format!("{name}: {error}")))
+            }
             Err(InterpolationError::Syntax(_)) => Ok(text.to_owned()),
         }
     }
@@ -230,7 +244,14 @@ mod tests {
     fn parse_to_string(text: &str) -> String {
         let variables = |name: &str| (name == "OUT").then(|| "o".to_owned());
         let mut parsed = BTreeMap::from([("BEFORE".to_owned(), "b".to_owned())]);
-        if let Err(error) = parse(&Arc::from("f"), text, &variables, &mut parsed, &Warnings::default()) {
+        if let Err(error) = parse(
+            &Arc::from("f"),
+            text,
+            &variables,
+            &mut parsed,
+            &Warnings::default(),
+            &Budget::default(),
+        ) {
             return error.to_string();
         }
         parsed.remove("BEFORE");

@@ -1,4 +1,4 @@
-//! Typed access to a YAML mapping. Entries are removed as they are read, so any left over are unknown keys.
+//! Typed access to a YAML mapping. Entries are removed as they are read.
 
 use std::collections::BTreeMap;
 use std::str::FromStr;
@@ -26,6 +26,30 @@ pub(crate) fn parse_bool(text: &str) -> Option<bool> {
         "false" | "no" | "off" | "n" => Some(false),
         _ => None,
     }
+}
+
+/// Parses permissions: octal if quoted or with a leading zero (`0440`), otherwise decimal.
+pub(crate) fn parse_file_mode(text: &str, is_plain: bool) -> Option<u32> {
+    let base = if is_plain && !text.starts_with('0') { 10 } else { 8 };
+    let digits = text.strip_prefix("0o").unwrap_or(text);
+    u32::from_str_radix(digits, base).ok().filter(|bits| *bits <= 0o7777)
+}
+
+/// Parses a size in bytes, or -1 for unlimited.
+pub(crate) fn parse_byte_size(text: &str) -> std::result::Result<i64, &'static str> {
+    if text == "-1" { Ok(-1) } else { size::bytes(text) }
+}
+
+/// Parses a duration into nanoseconds. A bare number means seconds.
+pub(crate) fn parse_nanos(text: &str) -> Option<i64> {
+    let seconds = text.parse::<i64>().ok().filter(|seconds| *seconds >= 0);
+    let nanos = seconds.and_then(|seconds| seconds.checked_mul(1_000_000_000));
+    nanos.or_else(|| duration::nanoseconds(text))
+}
+
+/// Parses a duration into microseconds, the kernel scheduler's unit. A bare number means microseconds.
+pub(crate) fn parse_micros(text: &str) -> Option<i64> {
+    text.parse().ok().or_else(|| Some(duration::nanoseconds(text)? / 1000))
 }
 
 impl<'a> Fields<'a> {
@@ -143,45 +167,27 @@ impl<'a> Fields<'a> {
         self.take_parsed(key, |text| text.trim().parse().map_err(|_| "expected an integer"))
     }
 
-    /// Removes `key` and parses its value as a file mode: octal if quoted or with a leading zero (`0440`),
-    /// otherwise decimal.
     pub(crate) fn take_file_mode(&mut self, key: &str) -> Result<Option<u32>> {
         let is_plain = |node: &Node| matches!(node.value, Value::Text { plain: true, .. });
-        let plain = self.map.get(key).is_some_and(is_plain);
+        let is_plain = self.map.get(key).is_some_and(is_plain);
         self.take_parsed(key, |text| {
-            let base = if plain && !text.starts_with('0') { 10 } else { 8 };
-            let digits = text.strip_prefix("0o").unwrap_or(text);
-            let bits = u32::from_str_radix(digits, base).ok();
-            bits.filter(|bits| *bits <= 0o7777)
-                .ok_or("it must be permission bits, such as 0440")
+            parse_file_mode(text, is_plain).ok_or("it must be permission bits, such as 0440")
         })
     }
 
-    /// Removes `key` and parses its value as a size in bytes, or -1 for unlimited.
     pub(crate) fn take_byte_size(&mut self, key: &str) -> Result<Option<i64>> {
-        let parse = |text: &str| if text == "-1" { Ok(-1) } else { size::bytes(text) };
-        self.take_parsed(key, parse)
+        self.take_parsed(key, parse_byte_size)
     }
 
-    /// Removes `key` and parses its value as a duration, returned in nanoseconds. A bare number means seconds.
     pub(crate) fn take_duration_nanos(&mut self, key: &str) -> Result<Option<i64>> {
         self.take_parsed(key, |text| {
-            let seconds = text.parse::<i64>().ok().filter(|seconds| *seconds >= 0);
-            let seconds = seconds.and_then(|seconds| seconds.checked_mul(1_000_000_000));
-            let time = seconds.or_else(|| duration::nanoseconds(text));
-            time.ok_or("it must be a duration, such as 1m30s")
+            parse_nanos(text).ok_or("it must be a duration, such as 1m30s")
         })
     }
 
-    /// Removes `key` and parses its value as a duration in microseconds, the kernel scheduler's unit. A bare
-    /// number means microseconds.
     pub(crate) fn take_duration_micros(&mut self, key: &str) -> Result<Option<i64>> {
         self.take_parsed(key, |text| {
-            let time = text
-                .parse()
-                .ok()
-                .or_else(|| duration::nanoseconds(text).map(|time| time / 1000));
-            time.ok_or("it must be a number of microseconds, or a duration such as 50ms")
+            parse_micros(text).ok_or("it must be a number of microseconds, or a duration such as 50ms")
         })
     }
 
@@ -268,11 +274,11 @@ impl<'a> Fields<'a> {
         }
     }
 
-    /// Warns about all remaining keys as unknown, except `x-` extensions.
-    pub(crate) fn warn_unknown_keys(self) {
-        for (key, node) in &self.map {
-            if !key.starts_with("x-") {
-                let message = format!("{}: unknown key, ignored", self.key_path(key));
+    /// Warns about keys of the specification that Berth lacks, and that are safe to ignore.
+    pub(crate) fn warn_ignored(&mut self, keys: &[&str]) {
+        for key in keys {
+            if let Some(node) = self.take(key) {
+                let message = format!("{}: not supported, so it has no effect", self.key_path(key));
                 self.warnings.add(&node.location, &message);
             }
         }

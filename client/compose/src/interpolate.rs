@@ -6,11 +6,15 @@ use std::fmt;
 use berth_wire::message;
 use berth_wire::message::{Fragment, Message};
 
+use crate::budget::{Budget, Exceeded};
 use crate::error::{Result, SourceLocation};
 use crate::tree::{Node, Value};
 
 /// Maximum nesting depth of variables within default values.
 const MAX_NESTING_DEPTH: usize = 32;
+
+/// Nobody reads more, and each new warning is compared with all others. Further ones are dropped.
+const MAX_WARNINGS: usize = 1_000;
 
 /// Warnings collected while loading, in file order.
 #[derive(Debug, Default)]
@@ -18,22 +22,50 @@ pub(crate) struct Warnings {
     all: RefCell<Vec<Message>>,
     /// The warnings that do not apply to a stack.
     plain_only: RefCell<Vec<Message>>,
+    /// What [`Self::reject`] has let pass; `None` if it lets nothing pass.
+    tolerated: Option<RefCell<Vec<Message>>>,
+}
+
+/// Adds a warning to a list, unless it is a duplicate.
+fn record(list: &RefCell<Vec<Message>>, location: &SourceLocation, message: &dyn Fragment) {
+    let mut list = list.borrow_mut();
+    if list.len() < MAX_WARNINGS {
+        let warning = message!("{location}: {}", message.to_message());
+        if !list.contains(&warning) {
+            list.push(warning);
+        }
+    }
 }
 
 impl Warnings {
-    /// Adds a warning, unless it is a duplicate.
-    pub(crate) fn add(&self, location: &SourceLocation, message: impl Fragment) {
-        let warning = message!("{location}: {}", message);
-        let mut warnings = self.all.borrow_mut();
-        if !warnings.contains(&warning) {
-            warnings.push(warning);
+    pub(crate) fn new(tolerates_mistakes: bool) -> Self {
+        Self {
+            tolerated: tolerates_mistakes.then(RefCell::default),
+            ..Self::default()
         }
+    }
+
+    pub(crate) fn add(&self, location: &SourceLocation, message: impl Fragment) {
+        record(&self.all, location, &message);
     }
 
     /// Adds a warning about a key that only a stack obeys.
     pub(crate) fn add_plain_only(&self, location: &SourceLocation, message: impl Fragment) {
-        self.plain_only.borrow_mut().push(message!("{location}: {}", message));
-        self.add(location, message);
+        record(&self.plain_only, location, &message);
+        record(&self.all, location, &message);
+    }
+
+    /// Fails on a setting that Berth would not obey, unless the command tolerates mistakes.
+    pub(crate) fn reject(&self, location: &SourceLocation, message: String) -> Result<()> {
+        let Some(tolerated) = &self.tolerated else {
+            return Err(location.error(message));
+        };
+        record(tolerated, location, &message);
+        Ok(())
+    }
+
+    pub(crate) fn tolerated(&self) -> Vec<Message> {
+        self.tolerated.clone().unwrap_or_default().into_inner()
     }
 
     pub(crate) fn for_stack(&self) -> Vec<Message> {
@@ -54,12 +86,20 @@ pub(crate) enum InterpolationError {
     Required(String),
     /// A malformed `$` expression.
     Syntax(String),
+    TooLarge(Exceeded),
+}
+
+impl From<Exceeded> for InterpolationError {
+    fn from(exceeded: Exceeded) -> Self {
+        Self::TooLarge(exceeded)
+    }
 }
 
 impl fmt::Display for InterpolationError {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Required(message) | Self::Syntax(message) => out.write_str(message),
+            Self::TooLarge(exceeded) => exceeded.fmt(out),
         }
     }
 }
@@ -73,6 +113,7 @@ pub(crate) fn interpolate_tree(
     path: &str,
     variables: VariableLookup<'_>,
     warnings: &Warnings,
+    budget: &Budget,
 ) -> Result<()> {
     let location = &node.location;
     let child_path = |name: &str| {
@@ -89,7 +130,7 @@ pub(crate) fn interpolate_tree(
             if text.contains('$') {
                 // An interpolated value is always a string, even if it looks like a number.
                 *plain = false;
-                *text = substitute(text, variables, &|name| {
+                *text = substitute(text, variables, budget, &|name| {
                     let message = format!("the variable {name} is not set: defaulting to an empty string");
                     warnings.add(location, &message);
                 })
@@ -99,10 +140,10 @@ pub(crate) fn interpolate_tree(
         }
         Value::List(list) => list
             .iter_mut()
-            .try_for_each(|node| interpolate_tree(node, path, variables, warnings)),
+            .try_for_each(|node| interpolate_tree(node, path, variables, warnings, budget)),
         Value::Map(map) => {
             let mut entries = map.iter_mut();
-            entries.try_for_each(|(name, node)| interpolate_tree(node, &child_path(name), variables, warnings))
+            entries.try_for_each(|(name, node)| interpolate_tree(node, &child_path(name), variables, warnings, budget))
         }
     }
 }
@@ -111,13 +152,20 @@ pub(crate) fn interpolate_tree(
 pub(crate) fn substitute(
     text: &str,
     variables: VariableLookup<'_>,
+    budget: &Budget,
     on_unset: &dyn Fn(&str),
 ) -> std::result::Result<String, InterpolationError> {
-    Interpolator { variables, on_unset }.expand_text(text, 0)
+    Interpolator {
+        variables,
+        budget,
+        on_unset,
+    }
+    .expand_text(text, 0)
 }
 
 struct Interpolator<'a> {
     variables: VariableLookup<'a>,
+    budget: &'a Budget,
     on_unset: &'a dyn Fn(&str),
 }
 
@@ -133,7 +181,7 @@ fn name_length(text: &str) -> usize {
 
 /// Given the text after a `${`, finds the matching `}`. Skips nested `{…}` pairs or, if the braces are
 /// unbalanced, only nested `${…}`.
-fn find_closing_brace(text: &str) -> Option<usize> {
+fn find_closing_brace(text: &str, budget: &Budget) -> std::result::Result<Option<usize>, Exceeded> {
     let balanced = |opens: &dyn Fn(usize) -> bool| {
         let mut open = 0_usize;
         for (at, letter) in text.char_indices() {
@@ -146,7 +194,13 @@ fn find_closing_brace(text: &str) -> Option<usize> {
         }
         None
     };
-    balanced(&|_| true).or_else(|| balanced(&|at| text[..at].ends_with('$')))
+    if let Some(end) = balanced(&|_| true) {
+        return Ok(Some(end));
+    }
+
+    // The search has read the whole text, and may do so again for each variable in it.
+    budget.spend_text(text.len())?;
+    Ok(balanced(&|at| text[..at].ends_with('$')))
 }
 
 impl Interpolator<'_> {
@@ -168,7 +222,7 @@ impl Interpolator<'_> {
                 rest = after;
             } else if let Some(after) = rest.strip_prefix('{') {
                 let unclosed = || InterpolationError::Syntax("missing closing brace after $".to_owned());
-                let end = find_closing_brace(after).ok_or_else(unclosed)?;
+                let end = find_closing_brace(after, self.budget)?.ok_or_else(unclosed)?;
                 out.push_str(&self.expand_braced(&after[..end], depth)?);
                 rest = &after[end + 1..];
             } else {
@@ -179,7 +233,7 @@ impl Interpolator<'_> {
                     out.push('$');
                     continue;
                 }
-                out.push_str(&self.lookup(&rest[..length]));
+                out.push_str(&self.lookup(&rest[..length])?);
                 rest = &rest[length..];
             }
         }
@@ -187,11 +241,17 @@ impl Interpolator<'_> {
         Ok(out)
     }
 
-    fn lookup(&self, name: &str) -> String {
-        (self.variables)(name).unwrap_or_else(|| {
+    fn value_of(&self, name: &str) -> std::result::Result<Option<String>, Exceeded> {
+        let value = (self.variables)(name);
+        self.budget.spend_text(value.as_ref().map_or(0, String::len))?;
+        Ok(value)
+    }
+
+    fn lookup(&self, name: &str) -> std::result::Result<String, Exceeded> {
+        Ok(self.value_of(name)?.unwrap_or_else(|| {
             (self.on_unset)(name);
             String::new()
-        })
+        }))
     }
 
     /// Evaluates the expression inside `${…}`.
@@ -202,11 +262,11 @@ impl Interpolator<'_> {
             return Err(InterpolationError::Syntax(message));
         }
         if rest.is_empty() {
-            return Ok(self.lookup(name));
+            return Ok(self.lookup(name)?);
         }
 
         // As in a shell, a colon before the operator makes an empty value count as unset.
-        let value = (self.variables)(name);
+        let value = self.value_of(name)?;
         let (value, rest) = match rest.strip_prefix(':') {
             Some(rest) => (value.filter(|value| !value.is_empty()), rest),
             None => (value, rest),
@@ -245,7 +305,7 @@ mod tests {
             _ => None,
         };
         let missing = RefCell::new(String::new());
-        let done = substitute(text, &variables, &|name| {
+        let done = substitute(text, &variables, &Budget::default(), &|name| {
             missing.borrow_mut().push_str(&format!(" !{name}"))
         });
         done.unwrap_or_else(|error| format!("error: {error}")) + &missing.into_inner()

@@ -5,6 +5,7 @@
 #![forbid(unsafe_code)]
 
 mod binds;
+mod budget;
 mod context;
 mod definitions;
 mod document;
@@ -24,7 +25,9 @@ mod plan;
 mod project;
 mod released;
 pub mod remedies;
+mod replicas;
 mod request;
+mod schema;
 mod service;
 pub mod stack;
 mod top_level;

@@ -10,6 +10,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use crate::budget::{Budget, check_name_length};
 use crate::error::{ComposeError, Result, SourceLocation};
 use crate::fields::parse_bool;
 use crate::formats::{self, SpecFile};
@@ -19,6 +20,7 @@ use crate::names;
 use crate::normalize;
 use crate::numbers;
 use crate::paths::{PathResolver, clean_path};
+use crate::schema;
 use crate::tree::{Map, MergeMode, Node, Value};
 use crate::yaml;
 pub(crate) use variables::FileVariables;
@@ -43,6 +45,10 @@ pub struct LoadOptions {
     pub services: Vec<String>,
     /// Use `_` in container and image names, like the Python docker-compose (v1).
     pub compatibility: bool,
+    /// Load the services of inactive profiles too, for a command on containers that any profile may have started.
+    pub includes_inactive: bool,
+    /// Load files with unknown keys and labels too, for a command that creates nothing from them.
+    pub tolerates_mistakes: bool,
 }
 
 impl LoadOptions {
@@ -52,8 +58,8 @@ impl LoadOptions {
     /// # Errors
     /// If the name is invalid or cannot be found.
     pub fn project_name(&self, environment: &dyn LoadEnvironment) -> Result<String> {
-        let warnings = Warnings::default();
-        let loader = Loader::new(environment, &warnings, &self.current_dir);
+        let (warnings, budget) = (Warnings::default(), Budget::default());
+        let loader = Loader::new(environment, &warnings, &budget, &self.current_dir);
         let explicit = self
             .name
             .clone()
@@ -127,6 +133,7 @@ pub(crate) struct LoadedFiles {
 pub(crate) struct Loader<'a> {
     pub(crate) environment: &'a dyn LoadEnvironment,
     pub(crate) warnings: &'a Warnings,
+    budget: &'a Budget,
     /// File names in messages are relative to this directory.
     current_dir: PathBuf,
     /// Cache of normalized services from files referenced by `extends`.
@@ -136,10 +143,16 @@ pub(crate) struct Loader<'a> {
 }
 
 impl<'a> Loader<'a> {
-    pub(crate) fn new(environment: &'a dyn LoadEnvironment, warnings: &'a Warnings, current_dir: &Path) -> Self {
+    pub(crate) fn new(
+        environment: &'a dyn LoadEnvironment,
+        warnings: &'a Warnings,
+        budget: &'a Budget,
+        current_dir: &Path,
+    ) -> Self {
         Self {
             environment,
             warnings,
+            budget,
             current_dir: current_dir.to_owned(),
             extends_cache: BTreeMap::new(),
             legacy_services: BTreeSet::new(),
@@ -214,7 +227,8 @@ impl<'a> Loader<'a> {
         let is_key = |line: &str, key: &str| line.trim_start_matches(['"', '\'', '\u{feff}']).starts_with(key);
         text.lines().find(|line| is_key(line, "services"))?;
         let lines = text.lines().filter(|line| is_key(line, "name")).chain(["services: {}"]);
-        yaml::parse(&self.display_path(file), &Vec::from_iter(lines).join("\n")).ok()
+        let text = Vec::from_iter(lines).join("\n");
+        yaml::parse(&self.display_path(file), &text, &Budget::default()).ok()
     }
 
     /// Finds, parses and merges the project's files.
@@ -226,6 +240,7 @@ impl<'a> Loader<'a> {
         }
 
         let name = self.resolve_project_name(options, &trees, &directory, &file_vars)?;
+        check_name_length(&name).map_err(|why| ComposeError::usage(format!("the project's {why}")))?;
         let variable = file_vars.get(self.environment, "COMPOSE_PROJECT_NAME");
         let declared = trees.iter().rev().find_map(|tree| tree.get("name")?.as_text());
         let is_name_given = options.name.clone().or(variable).is_some_and(|given| !given.is_empty());
@@ -295,14 +310,14 @@ impl<'a> Loader<'a> {
     /// Parses a file's YAML documents, which are later merged like separate files.
     fn parse(&self, file: &Path) -> Result<Vec<Node>> {
         let name = self.display_path(file);
-        let text = self.environment.read(file).map_err(|error| {
+        let text = self.budget.read(self.environment, file).map_err(|error| {
             let location = SourceLocation {
                 file: name.clone(),
                 line: 0,
             };
             location.error(error.to_string())
         })?;
-        yaml::parse(&name, &text)
+        yaml::parse(&name, &text, self.budget)
     }
 
     /// Resolves the project name. Precedence: command line, environment, last file, directory name.
@@ -329,7 +344,7 @@ impl<'a> Loader<'a> {
                 continue;
             };
             let lookup = |name: &str| file_vars.get(self.environment, name);
-            interpolate::interpolate_tree(&mut node, "name", &lookup, self.warnings)?;
+            interpolate::interpolate_tree(&mut node, "name", &lookup, self.warnings, self.budget)?;
             let name = sanitize_project_name(node.as_text().unwrap_or_default());
             if name.is_empty() {
                 return Err(node.error("name: it must contain a letter or digit"));
@@ -357,6 +372,7 @@ impl<'a> Loader<'a> {
         let mut merged = Map::new();
         for tree in trees {
             let mut top = self.normalize_file(tree, base, file_vars)?;
+            schema::check_keys(&top, schema::TOP_LEVEL, "", self.warnings)?;
             if let Some(services) = top.get_mut("services").and_then(Node::as_map_mut) {
                 *services = self.resolve_extends(services, file_vars)?;
             }
@@ -375,7 +391,7 @@ impl<'a> Loader<'a> {
     /// Substitutes variables in one Compose file and converts its short and legacy syntax to the canonical form.
     fn normalize_file(&mut self, mut tree: Node, base: &Path, file_vars: &FileVariables) -> Result<Map> {
         let lookup = |name: &str| file_vars.get(self.environment, name);
-        interpolate::interpolate_tree(&mut tree, "", &lookup, self.warnings)?;
+        interpolate::interpolate_tree(&mut tree, "", &lookup, self.warnings, self.budget)?;
         numbers::reformat_unquoted_scalars(&mut tree, "", self.warnings);
         let SpecFile {
             mut top,
@@ -388,6 +404,7 @@ impl<'a> Loader<'a> {
             home: self.environment.variable("HOME"),
         };
         for (name, node) in top.get_mut("services").and_then(Node::as_map_mut).into_iter().flatten() {
+            let given_bytes = node.text_bytes();
             if let Value::Map(service) = &mut node.value {
                 normalize::normalize_service(service, &base);
             } else if node.merge_mode != MergeMode::Reset {
@@ -395,6 +412,10 @@ impl<'a> Loader<'a> {
                     "services.{name}: a service must be a mapping, such as image: redis"
                 )));
             }
+
+            // Each path now repeats the directory, and each of `extra_hosts` its name.
+            let spent = self.budget.spend_text(node.text_bytes().saturating_sub(given_bytes));
+            spent.map_err(|exceeded| exceeded.at(&node.location))?;
         }
 
         for kind in ["configs", "secrets"] {

@@ -1,5 +1,7 @@
 //! Merges YAML trees: later files override earlier ones, and a service overrides the one it extends.
 
+use std::collections::BTreeMap;
+
 use crate::tree::{Map, MergeMode, Node, Value};
 
 /// Keys whose lists are replaced rather than appended to.
@@ -84,15 +86,20 @@ fn mount_target(item: &Node, key: &str) -> Option<String> {
     Some(text.trim_end_matches('/').to_owned())
 }
 
+/// Appends the items of `overlay`. One with the mount target or else the text of an earlier item replaces that.
 fn merge_lists(base: &mut Vec<Node>, overlay: Vec<Node>, key: &str) {
+    let identity = |item: &Node| mount_target(item, key).or_else(|| item.as_text().map(ToOwned::to_owned));
+    let mut positions = BTreeMap::new();
+    for (position, item) in base.iter().enumerate() {
+        if let Some(identity) = identity(item) {
+            positions.entry(identity).or_insert(position);
+        }
+    }
+
     for item in overlay {
-        let item_target = mount_target(&item, key);
-        let text = item.as_text();
-        let same = |existing: &Node| {
-            (text.is_some() && existing.as_text() == text)
-                || (item_target.is_some() && mount_target(existing, key) == item_target)
-        };
-        match base.iter_mut().find(|existing| same(existing)) {
+        let end = base.len();
+        let position = identity(&item).map_or(end, |identity| *positions.entry(identity).or_insert(end));
+        match base.get_mut(position) {
             Some(existing) => *existing = item,
             None => base.push(item),
         }

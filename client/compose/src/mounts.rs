@@ -6,15 +6,30 @@ use std::path::Path;
 use berth_wire::docker::{BindOptions, Empty, Mount, PathSet, TmpfsOptions, VolumeOptions};
 use berth_wire::size;
 
+use crate::context::ServiceParseContext;
 use crate::definitions::{ConfigOrSecret, ConfigOrSecretSource, EXTERNAL_NEEDS_STACK, Volume};
 use crate::error::{ComposeError, Result, SourceLocation};
 use crate::fields::Fields;
 use crate::interpolate::Warnings;
 use crate::paths::{clean_path, is_host_path};
+use crate::top_level::parse_labels;
 use crate::tree::{Map, Node, Value};
 
 /// Mount propagation modes.
-const MOUNT_PROPAGATION_MODES: [&str; 6] = ["rprivate", "private", "rshared", "shared", "rslave", "slave"];
+pub(crate) const MOUNT_PROPAGATION_MODES: [&str; 6] = ["rprivate", "private", "rshared", "shared", "rslave", "slave"];
+
+/// What users write after a volume's target to limit its access, in any case of letters. Only an exact `ro` does that.
+const LIMITING_OPTIONS: [&str; 9] = [
+    "r",
+    "ro",
+    "rro",
+    "readonly",
+    "read-only",
+    "read_only",
+    "noexec",
+    "nosuid",
+    "nodev",
+];
 
 /// A config or secret file to copy into a container before it starts.
 #[derive(Debug, Clone, PartialEq, Eq, serde::Serialize)]
@@ -120,10 +135,21 @@ impl Mounts {
             let location = item.location.clone();
             match item.value {
                 Value::Text { text, .. } => {
+                    if let Some(option) = ignored_limit(&text) {
+                        let why = "would not limit the access: the option that does is ro";
+                        warnings.reject(&location, format!("{path}: {text:?}: {option:?} {why}"))?;
+                    }
                     self.parse_short_syntax(&text, declared)
                         .map_err(|why| location.error(format!("{path}: {text:?}: {why}")))?;
                 }
-                Value::Map(_) => self.parse_long_syntax(Fields::new(item, path.as_str(), warnings)?, declared)?,
+                Value::Map(_) => {
+                    let is_bind = item.get("type").and_then(Node::as_text) == Some("bind");
+                    if is_bind && item.get("volume").and_then(|volume| volume.get("subpath")).is_some() {
+                        let message = format!("{path}: volume.subpath would not limit a bind: add it to the source");
+                        warnings.reject(&location, message)?;
+                    }
+                    self.parse_long_syntax(Fields::new(item, path.as_str(), warnings)?, declared)?;
+                }
                 Value::Null | Value::List(_) => {
                     return Err(location.error(format!("{path}: expected SOURCE:TARGET")));
                 }
@@ -240,8 +266,6 @@ impl Mounts {
             ..Mount::default()
         };
         let mut selinux_label = None;
-        // This key has no effect here. Taking it avoids a warning about an unknown key.
-        fields.take("consistency");
 
         match kind.as_str() {
             "bind" => {
@@ -262,14 +286,17 @@ impl Mounts {
                 if let Some(source) = source {
                     mount.source = self.resolve_volume(&source, declared).map_err(|why| error(&why))?;
                 }
+                // `compose config` has a volume's `z` there, too.
+                if let Some(mut bind) = fields.take_mapping("bind")? {
+                    selinux_label = bind.take_string("selinux")?;
+                }
                 if let Some(mut volume) = fields.take_mapping("volume")? {
                     mount.volume_options = Some(VolumeOptions {
                         no_copy: volume.take_bool_or_false("nocopy")?,
                         subpath: volume.take_string("subpath")?.unwrap_or_default(),
-                        labels: volume.take_string_map("labels")?,
+                        labels: parse_labels(&mut volume)?,
                         ..VolumeOptions::default()
                     });
-                    volume.warn_unknown_keys();
                 }
             }
             "tmpfs" => {
@@ -278,13 +305,11 @@ impl Mounts {
                         size_bytes: tmpfs.take_parsed("size", size::bytes)?.unwrap_or_default(),
                         mode: tmpfs.take_file_mode("mode")?.unwrap_or_default(),
                     });
-                    tmpfs.warn_unknown_keys();
                 }
             }
             other => return Err(error(&format!("not supported: a mount of the type {other:?}"))),
         }
 
-        fields.warn_unknown_keys();
         self.add(mount, selinux_label.as_deref());
         Ok(())
     }
@@ -296,8 +321,9 @@ impl Mounts {
         key: &str,
         base_dir: &str,
         declared: &BTreeMap<String, ConfigOrSecret>,
-        warnings: &Warnings,
+        context: &ServiceParseContext<'_>,
     ) -> Result<()> {
+        let warnings = context.warnings;
         let path = format!("{}.{key}", fields.path);
         for mut item in fields.take_list(key)? {
             if item.as_text().is_some() {
@@ -310,6 +336,7 @@ impl Mounts {
             let definition = declared
                 .get(&source)
                 .ok_or_else(|| location.error(format!("{path}: there is no {source:?} in the top-level {key}")))?;
+            context.spend_text(definition.text_bytes(), &location)?;
 
             let target = fields.take_string("target")?.unwrap_or_else(|| source.clone());
             let target = if target.starts_with('/') {
@@ -320,7 +347,6 @@ impl Mounts {
             let uid = fields.take_number("uid")?;
             let gid = fields.take_number("gid")?;
             let mode = fields.take_file_mode("mode")?;
-            fields.warn_unknown_keys();
 
             let mount = FileMount {
                 definition: definition.clone(),
@@ -356,6 +382,16 @@ impl Mounts {
         }
         Ok(())
     }
+}
+
+/// The first option of `SOURCE:TARGET:MODE` that is meant to limit the access, and does not.
+fn ignored_limit(text: &str) -> Option<&str> {
+    let mode = text.splitn(3, ':').nth(2)?;
+    let is_read_only = mode.split(',').any(|option| option == "ro");
+    mode.split([',', ':']).find(|option| {
+        let is_obeyed = *option == "ro" && is_read_only;
+        !is_obeyed && LIMITING_OPTIONS.contains(&option.trim().to_ascii_lowercase().as_str())
+    })
 }
 
 /// The source, target and read-only flag of `SOURCE:TARGET[:MODE]`.
@@ -408,13 +444,11 @@ pub(crate) fn binds_entry(mount: &Mount, selinux_label: Option<&str>) -> Option<
 fn bind_options(mut fields: Fields<'_>) -> Result<BindOptions> {
     let recursive = fields.take_string("recursive")?;
     let is = |word: &str| recursive.as_deref() == Some(word);
-    let options = BindOptions {
+    Ok(BindOptions {
         propagation: fields.take_string("propagation")?.unwrap_or_default(),
         create_mountpoint: fields.take_bool("create_host_path")?.unwrap_or(true),
         non_recursive: is("disabled"),
         read_only_non_recursive: is("writable"),
         read_only_force_recursive: is("readonly"),
-    };
-    fields.warn_unknown_keys();
-    Ok(options)
+    })
 }

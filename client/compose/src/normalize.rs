@@ -50,6 +50,7 @@ pub(crate) fn normalize_service(service: &mut Map, base: &PathResolver) {
     });
     update_entry(service, "env_file", |node| normalize_env_files(node, base));
     update_entry(service, "volumes", |node| resolve_bind_mount_paths(node, base));
+    update_entry(service, "develop", |node| resolve_watched_paths(node, base));
     update_entry(service, "deploy", |node| {
         if let Some(deploy) = node.as_map_mut() {
             update_entry(deploy, "labels", name_value_list_to_mapping);
@@ -227,6 +228,18 @@ fn normalize_env_files(node: &mut Node, base: &PathResolver) {
                 map_string(node, |text| base.resolve_to_string(text))
             });
         }
+    }
+}
+
+fn resolve_watched_paths(develop: &mut Node, base: &PathResolver) {
+    let watch = develop.as_map_mut().and_then(|develop| develop.get_mut("watch"));
+    let Some(Value::List(rules)) = watch.map(|watch| &mut watch.value) else {
+        return;
+    };
+    for rule in rules.iter_mut().filter_map(Node::as_map_mut) {
+        update_entry(rule, "path", |node| {
+            map_string(node, |text| base.resolve_to_string(text))
+        });
     }
 }
 

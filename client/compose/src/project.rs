@@ -5,12 +5,14 @@ use std::path::{Path, PathBuf};
 
 use berth_wire::message::Message;
 
+use crate::budget::Budget;
 use crate::context::ServiceParseContext;
 use crate::definitions::{ConfigOrSecret, ConfigOrSecretSource, Network, Volume};
 use crate::error::{ComposeError, Result, SourceLocation};
 use crate::fields::Fields;
 use crate::interpolate::Warnings;
 use crate::load::{LoadEnvironment, LoadOptions, LoadedFiles, Loader};
+use crate::replicas;
 use crate::service::Service;
 use crate::top_level::{parse_configs_or_secrets, parse_networks, parse_volumes};
 use crate::tree::{Map, Node, Value};
@@ -28,8 +30,10 @@ pub struct Project {
     pub files: Vec<PathBuf>,
     /// The enabled services: those without a profile, and those in an active profile.
     pub services: BTreeMap<String, Service>,
-    /// Names of services in inactive profiles.
+    /// Names of the services that are not loaded, since their profiles are inactive.
     pub disabled_services: BTreeSet<String>,
+    /// Names of all services in inactive profiles, even with [`LoadOptions::includes_inactive`]. Their data stays.
+    pub(crate) inactive_services: BTreeSet<String>,
     /// Networks, keyed by their names in the Compose files.
     pub networks: BTreeMap<String, Network>,
     /// Volumes, keyed by their names in the Compose files.
@@ -40,6 +44,8 @@ pub struct Project {
     pub warnings: Vec<Message>,
     /// Those of the warnings that also apply if the project runs as a stack.
     pub stack_warnings: Vec<Message>,
+    /// The errors that [`LoadOptions::tolerates_mistakes`] has let pass.
+    pub mistakes: Vec<Message>,
     /// Separator in generated container and image names.
     pub(crate) separator: char,
     /// The top-level YAML mapping after merging all Compose files.
@@ -63,14 +69,27 @@ fn service_nodes(services: Option<Node>, top: &Map) -> Result<Map> {
     }
 }
 
+/// Where a message about the whole project points.
+fn location_of_first(files: &[PathBuf], current_dir: &Path) -> SourceLocation {
+    let first = files.first().map_or(Path::new(""), PathBuf::as_path);
+    SourceLocation {
+        file: first
+            .strip_prefix(current_dir)
+            .unwrap_or(first)
+            .to_string_lossy()
+            .into(),
+        line: 0,
+    }
+}
+
 impl Project {
     /// Reads the files of a project.
     ///
     /// # Errors
     /// Fails on invalid input, naming the file, line and key.
     pub fn load(options: &LoadOptions, environment: &dyn LoadEnvironment) -> Result<Self> {
-        let warnings = Warnings::default();
-        let loaded = Loader::new(environment, &warnings, &options.current_dir).load(options)?;
+        let (warnings, budget) = (Warnings::new(options.tolerates_mistakes), Budget::default());
+        let loaded = Loader::new(environment, &warnings, &budget, &options.current_dir).load(options)?;
         let LoadedFiles {
             top,
             name,
@@ -82,32 +101,30 @@ impl Project {
             separator,
         } = loaded;
 
-        let first = files.first().map_or(Path::new(""), PathBuf::as_path);
-        let first = first.strip_prefix(&options.current_dir).unwrap_or(first);
-        let location = SourceLocation {
-            file: first.to_string_lossy().into(),
-            line: 0,
-        };
-
+        let location = location_of_first(&files, &options.current_dir);
         let mut fields = Fields::new(Node::map(&location, top.clone()), "", &warnings)?;
+        let variable = |name: &str| file_vars.get(environment, name);
         let networks = parse_networks(&mut fields, &name)?;
         let volumes = parse_volumes(&mut fields, &name)?;
-        let configs = parse_configs_or_secrets(&mut fields, "configs", &name, environment, &file_vars)?;
-        let secrets = parse_configs_or_secrets(&mut fields, "secrets", &name, environment, &file_vars)?;
+        let configs = parse_configs_or_secrets(&mut fields, "configs", &name, &variable, &budget)?;
+        let secrets = parse_configs_or_secrets(&mut fields, "secrets", &name, &variable, &budget)?;
         let services = fields.take("services");
-        // These keys are not needed here. Taking them avoids a warning about unknown keys.
-        for key in ["name", "version"] {
-            fields.take(key);
-        }
         fields.reject_unsupported(&[("models", "language models (models)")])?;
-        fields.warn_unknown_keys();
+        fields.warn_ignored(&["jobs"]);
 
-        let nodes = service_nodes(services, &top)?;
-        let (enabled, disabled) = split_profiles(nodes, &profiles, &options.services);
-        let names: BTreeSet<String> = enabled.keys().chain(&disabled).cloned().collect();
+        let mut nodes = service_nodes(services, &top)?;
+        let names: BTreeSet<String> = nodes.keys().cloned().collect();
+        let inactive_services = inactive_services(&nodes, &profiles, &options.services);
+        nodes.retain(|name, _| options.includes_inactive || !inactive_services.contains(name));
+        let disabled_services = names
+            .iter()
+            .filter(|name| !nodes.contains_key(*name))
+            .cloned()
+            .collect();
         let context = ServiceParseContext {
             environment,
             warnings: &warnings,
+            budget: &budget,
             file_vars: &file_vars,
             project: &name,
             separator,
@@ -122,7 +139,8 @@ impl Project {
             let service = Service::read(&name, node, &context)?;
             Ok((name, service))
         };
-        let services = enabled.into_iter().map(read).collect::<Result<BTreeMap<_, _>>>()?;
+        let services = nodes.into_iter().map(read).collect::<Result<BTreeMap<_, _>>>()?;
+        replicas::check_count(&services).or_else(|message| warnings.reject(&location, message))?;
 
         let project = Self {
             name,
@@ -130,11 +148,13 @@ impl Project {
             directory,
             files,
             services,
-            disabled_services: disabled,
+            disabled_services,
+            inactive_services,
             external: external_names(&networks, &volumes, configs.values().chain(secrets.values())),
             networks,
             volumes,
             separator,
+            mistakes: warnings.tolerated(),
             stack_warnings: warnings.for_stack(),
             warnings: warnings.into_inner(),
             top,
@@ -165,24 +185,41 @@ impl Project {
 
     /// Sorts services topologically, dependencies first.
     pub(crate) fn dependency_order(&self, names: &BTreeSet<String>) -> Result<Vec<String>> {
-        let mut left: BTreeSet<&String> = names.iter().collect();
+        // For each service that is not in the order yet, how many of its dependencies are not either.
+        let mut awaited = BTreeMap::new();
+        let mut dependents: BTreeMap<&String, Vec<&String>> = BTreeMap::new();
+        for name in names {
+            let dependencies = self
+                .services
+                .get(name)
+                .into_iter()
+                .flat_map(|service| service.depends_on.keys());
+            for dependency in dependencies.filter(|dependency| names.contains(*dependency)) {
+                *awaited.entry(name).or_insert(0_usize) += 1;
+                dependents.entry(dependency).or_default().push(name);
+            }
+        }
+
         let mut ordered = Vec::new();
-        while !left.is_empty() {
-            let is_ready = |name: &&String| {
-                let dependencies = self.services.get(*name).map(|service| &service.depends_on);
-                dependencies.is_none_or(|dependencies| dependencies.keys().all(|dependency| !left.contains(dependency)))
-            };
-            let ready: Vec<&String> = left.iter().copied().filter(is_ready).collect();
-            if ready.is_empty() {
-                let names = left.iter().map(|name| name.as_str()).collect::<Vec<_>>().join(", ");
-                return Err(ComposeError::usage(format!(
-                    "dependency cycle between services: {names}"
-                )));
-            }
-            for name in ready {
-                left.remove(name);
+        let mut ready = BTreeSet::from_iter(names.iter().filter(|name| !awaited.contains_key(name)));
+        while !ready.is_empty() {
+            for name in std::mem::take(&mut ready) {
                 ordered.push(name.clone());
+                for dependent in dependents.remove(name).unwrap_or_default() {
+                    if let Some(count @ 2..) = awaited.remove(dependent) {
+                        awaited.insert(dependent, count - 1);
+                    } else {
+                        ready.insert(dependent);
+                    }
+                }
             }
+        }
+
+        if !awaited.is_empty() {
+            let names = Vec::from_iter(awaited.keys().map(|name| name.as_str())).join(", ");
+            return Err(ComposeError::usage(format!(
+                "dependency cycle between services: {names}"
+            )));
         }
         Ok(ordered)
     }
@@ -251,8 +288,8 @@ fn external_names<'a>(
         .collect()
 }
 
-/// Applies the active Compose profiles. Returns the enabled services and the names of the disabled ones.
-fn split_profiles(nodes: Map, profiles: &[String], named: &[String]) -> (Map, BTreeSet<String>) {
+/// The services that have profiles, of which none is active or belongs to a `named` service.
+fn inactive_services(nodes: &Map, profiles: &[String], named: &[String]) -> BTreeSet<String> {
     let mut profiles: BTreeSet<String> = profiles.iter().cloned().collect();
     let profiles_of = |node: &Node| -> Vec<String> {
         let list = node.get("profiles").map(|node| &node.value);
@@ -268,15 +305,10 @@ fn split_profiles(nodes: Map, profiles: &[String], named: &[String]) -> (Map, BT
         profiles.extend(nodes.get(name).map(profiles_of).unwrap_or_default());
     }
 
-    let mut enabled = Map::new();
-    let mut disabled = BTreeSet::new();
-    for (name, node) in nodes {
-        let listed = profiles_of(&node);
-        if listed.is_empty() || profiles.contains("*") || listed.iter().any(|name| profiles.contains(name)) {
-            enabled.insert(name, node);
-        } else {
-            disabled.insert(name);
-        }
-    }
-    (enabled, disabled)
+    let is_active = |node: &Node| {
+        let listed = profiles_of(node);
+        listed.is_empty() || profiles.contains("*") || listed.iter().any(|name| profiles.contains(name))
+    };
+    let inactive = nodes.iter().filter(|(_, node)| !is_active(node));
+    inactive.map(|(name, _)| name.clone()).collect()
 }

@@ -92,6 +92,13 @@ impl Project {
         }
     }
 
+    /// Like [`Self::base_request`], for a container that is no task.
+    fn plain_request(&self, service: &Service, names_of: ContainerNameLookup<'_>) -> CreateRequest {
+        let mut request = self.base_request(service, names_of);
+        request.config.labels.extend(service.labels.for_plain_container());
+        request
+    }
+
     /// A service's endpoint settings for one network: its name as an alias, and links to containers on the
     /// same network.
     fn network_endpoint_settings(
@@ -153,7 +160,7 @@ impl Project {
         // Hash only the first container name of each referenced service, so that scaling it does not change
         // this service's hash.
         let first = |name: &str| self.planned_container_names(name).into_iter().take(1).collect();
-        let request = self.base_request(service, &first);
+        let request = self.plain_request(service, &first);
         let document = serde_json::json!([request, service.uploads, service.platform]);
         let digest = Sha256::digest(format!("{document}{}", service.hooks.label().unwrap_or_default()));
         digest.iter().map(|byte| format!("{byte:02x}")).collect()
@@ -173,7 +180,7 @@ impl Project {
         image: Option<&str>,
         names_of: ContainerNameLookup<'_>,
     ) -> CreateRequest {
-        let mut request = self.base_request(service, names_of);
+        let mut request = self.plain_request(service, names_of);
         // This depends on which host is asked, so it is no part of the hash.
         let host = service.mounts.decided.container_host.iter();
         request

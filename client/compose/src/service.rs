@@ -5,6 +5,7 @@ mod dependencies;
 mod hooks;
 mod host;
 mod jobs;
+mod labels;
 mod process;
 mod resources;
 pub(crate) mod routes;
@@ -65,6 +66,7 @@ pub struct Service {
     pub(crate) host: HostConfig,
     pub(crate) deploy: resources::DeploySettings,
     pub(crate) mounts: DeclaredMounts,
+    pub(crate) labels: labels::ServiceLabels,
     pub(crate) routes: routes::Routes,
     pub(crate) job: jobs::JobLabels,
     pub(crate) has_profiles: bool,
@@ -113,7 +115,7 @@ impl Service {
     pub(crate) fn read(name: &str, node: Node, context: &ServiceParseContext<'_>) -> Result<Self> {
         let location = node.location.clone();
         let mut fields = Fields::new(node, format!("services.{name}"), context.warnings)?;
-        fields.reject_unsupported(&UNSUPPORTED_KEYS)?;
+        check_supported(&mut fields, context)?;
 
         let build = BuildConfig::read(&mut fields, context)?;
         let image = match (fields.take_string("image")?, &build) {
@@ -127,10 +129,11 @@ impl Service {
         let mut config = process::parse_container_config(&mut fields, context)?;
         config.image.clone_from(&image);
         let mut host = host::parse_host_config(&mut fields, context)?;
-        let (ports, host_mode_ports) = host::parse_ports(&mut fields)?;
+        let (ports, host_mode_ports) = host::parse_ports(&mut fields, context)?;
         config.exposed_ports = ports.exposed;
         host.port_bindings = ports.bindings;
         let deploy = resources::parse_resource_limits(&mut fields, &mut host)?;
+        let labels = labels::ServiceLabels::read(&mut config.labels, deploy.node.as_ref());
         let routes = routes::Routes::read(&fields, &mut config.labels, deploy.node.as_ref(), context)?;
         let job = jobs::JobLabels::read(&fields, &mut config.labels, deploy.node.as_ref(), context);
 
@@ -150,7 +153,7 @@ impl Service {
             )));
         }
 
-        let service = Self {
+        Ok(Self {
             name: name.to_owned(),
             location,
             image,
@@ -172,16 +175,12 @@ impl Service {
             host,
             deploy,
             mounts: mounts.declared,
+            labels,
             routes,
             job,
             host_mode_ports,
             has_profiles: fields.take("profiles").is_some(),
-        };
-
-        // `develop` is only for `compose watch`, so it is taken to avoid a warning about an unknown key.
-        fields.take("develop");
-        fields.warn_unknown_keys();
-        Ok(service)
+        })
     }
 
     /// Whether it has a `berth.https` label that is not empty.
@@ -231,6 +230,19 @@ impl Service {
     }
 }
 
+fn check_supported(fields: &mut Fields<'_>, context: &ServiceParseContext<'_>) -> Result<()> {
+    fields.reject_unsupported(&UNSUPPORTED_KEYS)?;
+    fields.warn_ignored(&["pull_refresh_after"]);
+    if let Some(umask) = fields.take("umask") {
+        let message = format!(
+            "{}.umask: not supported, so new files could be open to others: set it in the command",
+            fields.path
+        );
+        context.warnings.reject(&umask.location, message)?;
+    }
+    Ok(())
+}
+
 fn parse_pull_policy(text: &str) -> std::result::Result<PullPolicy, &'static str> {
     match text {
         // Treat `pull_policy: refresh` like `missing`, as docker-compose does when no interval is given.
@@ -272,8 +284,8 @@ fn parse_duration_seconds(text: &str) -> Option<u64> {
 fn parse_mounts(fields: &mut Fields<'_>, context: &ServiceParseContext<'_>) -> Result<Mounts> {
     let mut mounts = Mounts::default();
     mounts.parse_volumes(fields, context.volumes, context.warnings)?;
-    mounts.parse_configs_or_secrets(fields, "configs", "/", context.configs, context.warnings)?;
-    mounts.parse_configs_or_secrets(fields, "secrets", "/run/secrets/", context.secrets, context.warnings)?;
+    mounts.parse_configs_or_secrets(fields, "configs", "/", context.configs, context)?;
+    mounts.parse_configs_or_secrets(fields, "secrets", "/run/secrets/", context.secrets, context)?;
     Ok(mounts)
 }
 
@@ -314,7 +326,13 @@ fn parse_networks(
             ..EndpointSettings::default()
         };
         fields.reject_unsupported(&[("interface_name", "interface names (interface_name)")])?;
-        fields.warn_unknown_keys();
+        if fields.take_bool("use_service_name_alias")? == Some(false) {
+            let message = format!(
+                "{}.use_service_name_alias: not supported: the service's name would still lead to it",
+                fields.path
+            );
+            context.warnings.reject(&fields.location, message)?;
+        }
         networks.push((-priority, name, settings));
     }
 

@@ -4,10 +4,11 @@ use std::collections::BTreeMap;
 
 use berth_wire::docker::{IpamConfig, NetworkCreate, NetworkIpam, VolumeCreate};
 
+use crate::budget::{Budget, check_name_length};
 use crate::definitions::{ConfigOrSecret, ConfigOrSecretSource, DEFAULT_NETWORK, Network, Volume};
 use crate::error::Result;
 use crate::fields::Fields;
-use crate::load::{FileVariables, LoadEnvironment};
+use crate::interpolate::VariableLookup;
 use crate::names;
 use crate::tree::Node;
 
@@ -34,6 +35,8 @@ fn resource_name(fields: &mut Fields<'_>, project: &str, key: &str) -> Result<(b
         format!("{project}_{key}")
     };
     let name = external_name.or(fields.take_string("name")?);
+    let checked = name.as_deref().map_or(Ok(()), check_name_length);
+    checked.map_err(|why| fields.location.error(format!("{}: its {why}", fields.path)))?;
     Ok((external, name.unwrap_or(default_name)))
 }
 
@@ -57,7 +60,6 @@ pub(crate) fn parse_networks(top: &mut Fields<'_>, project: &str) -> Result<BTre
         if let Some(ipam) = fields.take_mapping("ipam")? {
             create.ipam = parse_ipam(ipam)?;
         }
-        fields.warn_unknown_keys();
         create.labels.extend(names::network_labels(project, &key));
         definitions.insert(key, Network { external, create });
     }
@@ -87,11 +89,9 @@ fn parse_ipam(mut fields: Fields<'_>) -> Result<Option<NetworkIpam>> {
             gateway: subnet.take_string("gateway")?.unwrap_or_default(),
             auxiliary_addresses: subnet.take_string_map("aux_addresses")?,
         });
-        subnet.warn_unknown_keys();
     }
     let driver = fields.take_string("driver")?;
     let options = fields.take_string_map("options")?;
-    fields.warn_unknown_keys();
     if driver.is_none() && options.is_empty() && config.is_empty() {
         return Ok(None);
     }
@@ -112,7 +112,6 @@ pub(crate) fn parse_volumes(top: &mut Fields<'_>, project: &str) -> Result<BTree
             driver_opts: fields.take_string_map("driver_opts")?,
             labels: parse_labels(&mut fields)?,
         };
-        fields.warn_unknown_keys();
         create.labels.extend(names::volume_labels(project, &key));
         definitions.insert(key, Volume { external, create });
     }
@@ -120,7 +119,7 @@ pub(crate) fn parse_volumes(top: &mut Fields<'_>, project: &str) -> Result<BTree
 }
 
 /// Parses `labels`, given as a mapping or as a list of `NAME=VALUE`.
-fn parse_labels(fields: &mut Fields<'_>) -> Result<BTreeMap<String, String>> {
+pub(crate) fn parse_labels(fields: &mut Fields<'_>) -> Result<BTreeMap<String, String>> {
     fields.transform("labels", crate::normalize::name_value_list_to_mapping);
     fields.take_string_map("labels")
 }
@@ -131,8 +130,8 @@ pub(crate) fn parse_configs_or_secrets(
     top: &mut Fields<'_>,
     kind: &'static str,
     project: &str,
-    environment: &dyn LoadEnvironment,
-    file_vars: &FileVariables,
+    variables: VariableLookup<'_>,
+    budget: &Budget,
 ) -> Result<BTreeMap<String, ConfigOrSecret>> {
     let mut definitions = BTreeMap::new();
     for (key, mut fields) in top.take_named_mappings(kind)? {
@@ -142,19 +141,19 @@ pub(crate) fn parse_configs_or_secrets(
             ("driver", "secret drivers (driver)"),
             ("template_driver", "templates (template_driver)"),
         ])?;
+        fields.warn_ignored(&["driver_opts"]);
         let mut labels = parse_labels(&mut fields)?;
         labels.extend(names::stack_labels(project));
 
         let text = fields.take_parsed("content", |text| Ok(text.to_owned()))?;
         let file = fields.take_string("file")?;
         let variable = fields.take_string("environment")?;
-        fields.warn_unknown_keys();
 
         let source = match (file, text, variable) {
             _ if external => ConfigOrSecretSource::External,
             (Some(file), None, None) => ConfigOrSecretSource::File(file),
             (None, Some(text), None) => ConfigOrSecretSource::Text(text),
-            (None, None, Some(name)) => match file_vars.get(environment, &name) {
+            (None, None, Some(name)) => match variables(&name) {
                 Some(text) => ConfigOrSecretSource::Text(text),
                 None => ConfigOrSecretSource::Missing(format!("the variable {name} is not set")),
             },
@@ -169,6 +168,9 @@ pub(crate) fn parse_configs_or_secrets(
             labels,
             source,
         };
+        budget
+            .spend_text(definition.text_bytes())
+            .map_err(|exceeded| exceeded.at(&location))?;
         definitions.insert(key, definition);
     }
     Ok(definitions)

@@ -84,6 +84,16 @@ impl Node {
         self.as_map().and_then(|map| map.get(key))
     }
 
+    /// The length of all scalars in and below it.
+    pub(crate) fn text_bytes(&self) -> usize {
+        match &self.value {
+            Value::Null => 0,
+            Value::Text { text, .. } => text.len(),
+            Value::List(items) => items.iter().map(Self::text_bytes).sum(),
+            Value::Map(map) => map.values().map(Self::text_bytes).sum(),
+        }
+    }
+
     pub(crate) fn error(&self, message: impl Into<Message>) -> ComposeError {
         self.location.error(message)
     }

@@ -12,14 +12,15 @@ use libyaml_safer::{Event, EventData, ScalarStyle};
 
 pub use parser::YamlParser;
 
+use crate::budget::Budget;
 use crate::error::{Result, SourceLocation};
 use crate::tree::{Map, MergeMode, Node, Value};
 
 /// Maximum size of a Compose file.
 pub const MAX_FILE_BYTES: usize = 4 << 20;
 
-/// Maximum number of nodes after alias expansion. Without a limit, a few lines could expand to gigabytes.
-const MAX_NODES: usize = 100_000;
+/// YAML's own limit for a key without `?`. Every path below a key repeats it, so a longer one is refused.
+const MAX_KEY_BYTES: usize = 1024;
 
 /// Maximum nesting depth of lists and mappings.
 const MAX_DEPTH: usize = 100;
@@ -30,11 +31,10 @@ const MERGE_KEY: &str = "<<";
 /// The `!!str` tag, which forces a scalar to be a string.
 const STRING_TAG: &str = "tag:yaml.org,2002:str";
 
-/// A YAML node marked with an `&anchor`, with the node count and nesting depth of its subtree.
-#[derive(Debug, Clone)]
+/// A YAML node marked with an `&anchor`, with the nesting depth of its subtree.
+#[derive(Debug)]
 struct AnchoredNode {
     node: Node,
-    nodes: usize,
     depth: usize,
 }
 
@@ -42,8 +42,6 @@ struct AnchoredNode {
 struct OpenCollection {
     node: Node,
     anchor: Option<String>,
-    /// The number of YAML nodes parsed before this list or mapping started.
-    before: usize,
     /// The greatest nesting depth among this collection's children so far.
     depth: usize,
     /// In a mapping, the key just parsed, which is still waiting for its value.
@@ -56,12 +54,12 @@ struct Builder<'a> {
     file: &'a Arc<str>,
     open: Vec<OpenCollection>,
     anchors: BTreeMap<String, AnchoredNode>,
-    nodes: usize,
+    budget: &'a Budget,
     documents: Vec<Node>,
 }
 
 /// Parses a file's YAML documents. An empty document is `Null`, and an empty file yields one `Null`.
-pub(crate) fn parse(file: &Arc<str>, text: &str) -> Result<Vec<Node>> {
+pub(crate) fn parse(file: &Arc<str>, text: &str, budget: &Budget) -> Result<Vec<Node>> {
     let start = SourceLocation {
         file: file.clone(),
         line: 0,
@@ -77,7 +75,7 @@ pub(crate) fn parse(file: &Arc<str>, text: &str) -> Result<Vec<Node>> {
         file,
         open: Vec::new(),
         anchors: BTreeMap::new(),
-        nodes: 0,
+        budget,
         documents: Vec::new(),
     };
     let mut parser = YamlParser::new(text);
@@ -166,8 +164,8 @@ impl Builder<'_> {
 
                 let mut node = Node::new(&location, value);
                 node.merge_mode = merge_mode_for_tag(tag.as_deref());
-                self.nodes += 1;
-                self.add(node, anchor, 1, 1)
+                self.budget.spend_value().map_err(|exceeded| exceeded.at(&location))?;
+                self.add(node, anchor, 1)
             }
 
             EventData::SequenceStart { anchor, tag, .. } => {
@@ -193,13 +191,9 @@ impl Builder<'_> {
         let Some(anchored) = self.anchors.get(anchor) else {
             return Err(location.error(format!("*{anchor}: undefined anchor &{anchor}")));
         };
-        self.nodes += anchored.nodes;
-        if self.nodes > MAX_NODES {
-            return Err(too_many_nodes_error(&location));
-        }
-        let AnchoredNode { mut node, nodes, depth } = anchored.clone();
+        let mut node = self.budget.copy(&anchored.node, &location)?;
         node.location = location;
-        self.add(node, None, nodes, depth)
+        self.add(node, None, anchored.depth)
     }
 
     fn start_collection(
@@ -217,13 +211,11 @@ impl Builder<'_> {
         self.open.push(OpenCollection {
             node,
             anchor,
-            before: self.nodes,
             depth: 0,
             key: None,
             merged: Vec::new(),
         });
-        self.nodes += 1;
-        Ok(())
+        self.budget.spend_value().map_err(|exceeded| exceeded.at(location))
     }
 
     fn end_collection(&mut self) -> Result<()> {
@@ -235,22 +227,18 @@ impl Builder<'_> {
                 apply_merge_key(map, merged)?;
             }
         }
-        let nodes = self.nodes - open.before;
-        self.add(open.node, open.anchor, nodes, open.depth + 1)
+        self.add(open.node, open.anchor, open.depth + 1)
     }
 
     /// Adds a fully parsed YAML node to its parent list or mapping, or as a new document if it has no parent.
-    fn add(&mut self, mut node: Node, anchor: Option<String>, nodes: usize, depth: usize) -> Result<()> {
-        if self.nodes > MAX_NODES {
-            return Err(too_many_nodes_error(&node.location));
-        }
+    fn add(&mut self, mut node: Node, anchor: Option<String>, depth: usize) -> Result<()> {
         if self.open.len() + depth > MAX_DEPTH {
             return Err(node.error(format!("more than {MAX_DEPTH} lists and mappings are nested")));
         }
 
         if let Some(anchor) = anchor {
-            let node = node.clone();
-            self.anchors.insert(anchor, AnchoredNode { node, nodes, depth });
+            let node = self.budget.copy(&node, &node.location)?;
+            self.anchors.insert(anchor, AnchoredNode { node, depth });
         }
 
         let Some(open) = self.open.last_mut() else {
@@ -269,6 +257,9 @@ impl Builder<'_> {
                 let Some(name) = key.as_text().map(ToOwned::to_owned) else {
                     return Err(key.error("expected a name followed by a colon"));
                 };
+                if name.len() > MAX_KEY_BYTES {
+                    return Err(key.error(format!("the key exceeds the limit of {MAX_KEY_BYTES} bytes")));
+                }
                 node.location = key.location;
                 if name == MERGE_KEY {
                     open.merged.push(node);
@@ -283,12 +274,6 @@ impl Builder<'_> {
         }
         Ok(())
     }
-}
-
-fn too_many_nodes_error(location: &SourceLocation) -> crate::error::ComposeError {
-    location.error(format!(
-        "the file has more than {MAX_NODES} values after expanding aliases"
-    ))
 }
 
 /// Applies a merge key. The mapping's own entries win, then the first merged mapping that has the key.
@@ -326,7 +311,7 @@ mod tests {
     }
 
     fn parse_and_format(text: &str) -> String {
-        match parse(&Arc::from("f"), text) {
+        match parse(&Arc::from("f"), text, &Budget::default()) {
             Ok(documents) => documents.iter().map(format_tree).collect::<Vec<_>>().join(" --- "),
             Err(error) => error.to_string(),
         }
@@ -410,7 +395,7 @@ mod tests {
             text += &format!("a{level}: &a{level} [{}]\n", vec![below; 10].join(", "));
         }
         assert!(
-            parse_and_format(&text).ends_with("more than 100000 values after expanding aliases"),
+            parse_and_format(&text).contains("the limit of 200000 values"),
             "{}",
             parse_and_format(&text)
         );

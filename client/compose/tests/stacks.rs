@@ -168,6 +168,54 @@ fn a_service_with_a_schedule_does_not_start_as_a_plain_container() {
 }
 
 #[test]
+fn a_berth_label_has_one_meaning_under_labels_and_deploy_labels() {
+    let (on_service, on_container) = ("/web/Labels", "/web/TaskTemplate/ContainerSpec/Labels");
+    for (label, value, level) in [
+        ("berth.stateless", "true", on_service),
+        ("berth.overlap", "true", on_service),
+        ("berth.deadline", "2m", on_service),
+        ("berth.volumes", "data", on_service),
+        ("berth.optional-registration", "true", on_service),
+        ("berth.check.http", "80/health", on_container),
+        ("berth.keys", "off", on_container),
+        ("berth.service", "api", on_container),
+        ("berth.socket", "host", on_container),
+    ] {
+        let outside = web_with(&format!("labels: [{label}={value}], deploy: {{}}"));
+        let inside = web_with(&format!("deploy: {{labels: [{label}={value}]}}"));
+
+        let spec = specs(&outside, &status(&[]));
+        assert_eq!(spec.pointer(level).expect("labels")[label], value);
+        assert_eq!(spec, specs(&inside, &status(&[])), "{label}");
+    }
+}
+
+#[test]
+fn a_plain_container_gets_its_berth_labels_from_deploy() {
+    let project = web_with("labels: [berth.keys=on], deploy: {labels: [berth.keys=off, berth.drain=9s, other=1]}");
+    let plan = project.plan_up(&ExistingResources::default(), &UpOptions::default());
+
+    let mut steps = plan.expect("a plan").steps.into_iter();
+    let labels = steps.find_map(|step| {
+        let berth_compose::EngineCall::CreateContainer { request, .. } = step.call else {
+            return None;
+        };
+        Some(json!(request.config.labels))
+    });
+    let labels = labels.expect("a container");
+    let found = json!([labels["berth.keys"], labels["berth.drain"], labels["other"]]);
+    assert_eq!(found, json!(["off", "9s", null]));
+
+    // A task's template does not change, since the service has the label.
+    let spec = specs(&project, &status(&[]));
+    assert_eq!(spec["web"]["Labels"]["berth.drain"], "9s");
+    assert_eq!(
+        spec["web"]["TaskTemplate"]["ContainerSpec"]["Labels"].get("berth.drain"),
+        None
+    );
+}
+
+#[test]
 fn a_project_from_before_the_cluster_becomes_a_stack() {
     let mut existing = ExistingResources::default();
     existing.networks.push(NetworkResource {

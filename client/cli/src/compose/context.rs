@@ -16,7 +16,7 @@ use super::{project_name, remember_flags, stack};
 use crate::args::{ComposeKillArgs, ComposeRmArgs, ComposeStartArgs, ComposeStopArgs};
 use crate::exit::{Failure, Outcome};
 use crate::progress::Progress;
-use crate::terminal::{confirm_removal, print_diagnostic};
+use crate::terminal::{confirm_removal, print_diagnostic, print_warning};
 
 /// The project that a command operates on, with its engine client.
 pub(super) struct ProjectContext {
@@ -30,14 +30,18 @@ pub(super) struct ProjectContext {
 
 impl ProjectContext {
     pub(super) fn new(client: EngineClient, load_options: &LoadOptions, needs_files: bool) -> Result<Self, Failure> {
-        // Enable all profiles, to cover running containers regardless of the profile that started them.
         let all = LoadOptions {
-            profiles: vec!["*".to_owned()],
+            includes_inactive: true,
+            // These commands create nothing, and must work on whatever has been deployed.
+            tolerates_mistakes: true,
             ..load_options.clone()
         };
         let (name, project, load_error) = match Project::load(&all, &LocalEnvironment) {
             Ok(project) => {
                 remember_flags(load_options, &project.name);
+                for mistake in &project.mistakes {
+                    print_warning(mistake);
+                }
                 (project.name.clone(), Some(project), None)
             }
             Err(ComposeError::NoFile(_)) => (project_name(load_options)?, None, None),

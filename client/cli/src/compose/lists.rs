@@ -46,11 +46,10 @@ pub(super) fn config(global: &GlobalFlags, mut project: Project, args: &ConfigAr
     if args.services {
         lines.extend(project.services.keys().cloned());
     }
-    if args.volumes {
-        lines.extend(project.volumes.keys().cloned());
-    }
-    if args.networks {
-        lines.extend(project.networks.keys().cloned());
+    for (section, is_wanted) in [("volumes", args.volumes), ("networks", args.networks)] {
+        if is_wanted && let Some(definitions) = project.to_json()[section].as_object() {
+            lines.extend(definitions.keys().cloned());
+        }
     }
     if args.images {
         let images: BTreeSet<String> = project.services.values().map(|service| service.image.clone()).collect();

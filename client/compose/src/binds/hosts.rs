@@ -73,7 +73,7 @@ pub(super) fn plain_requirements(project: &Project) -> BTreeMap<String, HostRequ
         HostRequirements {
             chooses_hosts: !constraints.is_empty(),
             constraints,
-            allows_overlap: allows_overlap(&service.config.labels),
+            allows_overlap: allows_overlap(&service.labels.of_service),
             ..HostRequirements::default()
         }
     };

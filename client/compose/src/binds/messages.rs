@@ -239,7 +239,7 @@ impl Facts<'_> {
                 let rival = risks.rival.unwrap_or_default();
                 message!(
                     "project {} still writes {path}. These files named it before, and two databases would corrupt the \
-                     data. Set the label berth.overlap=true (in a stack, under deploy), or first remove it: {}",
+                     data. Set the label berth.overlap=true, or first remove it: {}",
                     shell_word(rival),
                     Remedy::new("compose -p").args([rival, "down"])
                 )

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use super::{FileVariables, Loader};
 use crate::error::Result;
 use crate::merge;
+use crate::schema;
 use crate::tree::{Map, Node, Value};
 
 /// Maximum length of an `extends` chain.
@@ -22,7 +23,7 @@ impl Loader<'_> {
             let mut links = vec![(None, name.clone())];
             resolved.insert(
                 name.clone(),
-                self.resolve_service_extends(node, services, file_vars, &mut links)?,
+                self.resolve_service_extends(node.clone(), services, file_vars, &mut links)?,
             );
         }
         Ok(resolved)
@@ -31,13 +32,13 @@ impl Loader<'_> {
     /// Merges `service` onto the one that it extends. `links` is the chain that led here, with `service` last.
     fn resolve_service_extends(
         &mut self,
-        service: &Node,
+        mut service: Node,
         services: &Map,
         file_vars: &FileVariables,
         links: &mut Vec<ExtendsChainEntry>,
     ) -> Result<Node> {
         let Some(extends) = service.get("extends").filter(|node| node.value != Value::Null) else {
-            return Ok(service.clone());
+            return Ok(service);
         };
         let name = links.last().map_or("", |(_, name)| name.as_str());
         let path = format!("services.{name}.extends");
@@ -65,16 +66,21 @@ impl Loader<'_> {
         let Some(extended) = services.get(target) else {
             return Err(extends.error(format!("{path}: there is no service {target:?} in that file")));
         };
+        // As in Docker Compose, the rest of an extended file may be anything.
+        if let Some(keys) = extended.as_map() {
+            schema::check_keys(keys, schema::SERVICE, &format!("services.{target}"), self.warnings)?;
+        }
+
         links.push(link);
+        let extended = self.budget.copy(extended, &extends.location)?;
         let mut base = self.resolve_service_extends(extended, services, file_vars, links)?;
         links.pop();
 
-        let mut overlay = service.clone();
-        if let Some(overlay) = overlay.as_map_mut() {
-            overlay.remove("extends");
+        if let Some(keys) = service.as_map_mut() {
+            keys.remove("extends");
         }
-        base.location = overlay.location.clone();
-        merge::merge(&mut base, overlay, "");
+        base.location = service.location.clone();
+        merge::merge(&mut base, service, "");
         Ok(base)
     }
 

@@ -60,7 +60,6 @@ impl Loader<'_> {
         let files = resolve_paths(fields.take_strings("path")?);
         let env_files = resolve_paths(fields.take_strings("env_file")?);
         let directory = fields.take_string("project_directory")?.map(|text| base.resolve(&text));
-        fields.warn_unknown_keys();
 
         let Some(first) = files.first().cloned() else {
             return Err(location.error("include: expected a file path"));

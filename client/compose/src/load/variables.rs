@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use super::{LoadEnvironment, Loader};
 use crate::dotenv;
@@ -10,17 +11,20 @@ use crate::error::{Result, SourceLocation};
 use crate::fields::parse_bool;
 use crate::paths::clean_path;
 
-/// Variables from env files. The process environment takes precedence.
+/// Variables from env files. The process environment takes precedence, and then the first layer with the name. An
+/// included project shares the layers of those that include it.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct FileVariables(BTreeMap<String, String>);
+pub(crate) struct FileVariables(Vec<Arc<BTreeMap<String, String>>>);
 
 impl FileVariables {
     pub(crate) fn get(&self, environment: &dyn LoadEnvironment, name: &str) -> Option<String> {
-        environment.variable(name).or_else(|| self.0.get(name).cloned())
+        let from_files = || self.0.iter().find_map(|layer| layer.get(name)).cloned();
+        environment.variable(name).or_else(from_files)
     }
 
     pub(crate) fn set(&mut self, name: &str, value: &str) {
-        self.0.insert(name.to_owned(), value.to_owned());
+        let layer = BTreeMap::from([(name.to_owned(), value.to_owned())]);
+        self.0.insert(0, Arc::new(layer));
     }
 }
 
@@ -42,7 +46,7 @@ impl Loader<'_> {
         let mut variables = BTreeMap::new();
         for file in files {
             let name = self.display_path(file);
-            let text = match self.environment.read(file) {
+            let text = match self.budget.read(self.environment, file) {
                 Ok(text) => text,
                 Err(error) if !is_required && error.kind() == io::ErrorKind::NotFound => continue,
                 // Skip an optional `.env` that is a directory, as it is in some projects.
@@ -53,11 +57,12 @@ impl Loader<'_> {
                 }
             };
             let lookup = |name: &str| inherited.get(self.environment, name);
-            dotenv::parse(&name, &text, &lookup, &mut variables, self.warnings)?;
+            dotenv::parse(&name, &text, &lookup, &mut variables, self.warnings, self.budget)?;
         }
 
-        variables.extend(inherited.0.clone());
-        Ok(FileVariables(variables))
+        let mut layers = inherited.clone();
+        layers.0.push(Arc::new(variables));
+        Ok(layers)
     }
 
     /// The files listed in `COMPOSE_ENV_FILES`, used when no `--env-file` is given.

@@ -120,7 +120,10 @@ impl Plan {
     ) -> Self {
         let dependencies = service_dependency_graph(state, project);
         let is_selected = |container: &&ContainerSummary| {
-            let named = services.is_empty() || services.iter().any(|name| name == service_name_of(container));
+            let service = service_name_of(container);
+            let is_inactive = project.is_some_and(|project| project.inactive_services.contains(service));
+            let is_spared = is_inactive && matches!(action, ContainerAction::Remove { volumes: true, .. });
+            let named = (services.is_empty() && !is_spared) || services.iter().any(|name| name == service);
             let starts = matches!(action, ContainerAction::Start | ContainerAction::Restart);
             named
                 && !(starts && state.is_leftover_replacement(container))
@@ -306,7 +309,7 @@ impl Plan {
             if let EngineCall::Remove { container, volumes } = &mut step.call {
                 *volumes &= !containers
                     .iter()
-                    .any(|known| known.id == *container && project.disabled_services.contains(service_name_of(known)));
+                    .any(|known| known.id == *container && project.inactive_services.contains(service_name_of(known)));
             }
         }
     }
@@ -380,7 +383,11 @@ pub fn is_removed_by_down(project: &Project, volume: &VolumeResource, options: &
     let name = volume.name.rsplit('/').next().unwrap_or_default();
     // A volume that no active service mounts may belong to an inactive profile.
     let is_active = |key: &String| {
-        project.disabled_services.is_empty() || project.services.values().any(|service| service.volumes.contains(key))
+        let mut users = project
+            .services
+            .values()
+            .filter(|service| service.volumes.contains(key));
+        project.inactive_services.is_empty() || users.any(|service| !project.inactive_services.contains(&service.name))
     };
     let is_named = project
         .volumes
@@ -392,7 +399,7 @@ pub fn is_removed_by_down(project: &Project, volume: &VolumeResource, options: &
         });
     // An orphaned service that stays keeps the volumes of its slots.
     let is_removed = |service: &String| {
-        project.services.contains_key(service)
+        (project.services.contains_key(service) && !project.inactive_services.contains(service))
             || options.services.contains(service)
             || (options.remove_orphans && !project.defines(service))
     };

@@ -41,7 +41,7 @@ impl Project {
             {
                 return Err(ComposeError::Usage(message!(
                     "service {old} still writes {source}, and no file defines it. Two databases would corrupt the \
-                     data. Give {new} another volume, or the label {OVERLAP_LABEL}=true (in a stack, under deploy). \
+                     data. Give {new} another volume, or the label {OVERLAP_LABEL}=true. \
                      If {new} is its new name: {}",
                     remedies::up_without_orphans()
                 )));

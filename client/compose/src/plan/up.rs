@@ -15,6 +15,7 @@ use crate::error::{ComposeError, Result};
 use crate::names;
 use crate::project::Project;
 use crate::remedies;
+use crate::replicas;
 use crate::service::{Condition, Service};
 
 /// Which containers `up` recreates.
@@ -108,6 +109,7 @@ impl Project {
         }
 
         let scaled = self.with_replica_counts(&options.scale)?;
+        scaled.check_planned_size()?;
         let selected = scaled.with_dependencies(&options.services, options.no_deps)?;
         let mut planner = UpPlanner::new(&scaled, existing, options);
         planner.plan_networks(&selected, CREATE_NETWORK)?;
@@ -126,7 +128,7 @@ impl Project {
                 let running = existing.containers.iter().filter(|container| is_running(container));
                 let mut constraints = service.config.env.clone();
                 constraints.retain(|line| line.starts_with("constraint:"));
-                self.check_rename(service, &service.config.labels, running, &|old| {
+                self.check_rename(service, &service.labels.of_service, running, &|old| {
                     self.may_run_same_program(service, old) || service.runs_database_of(old, existing, &constraints)
                 })?;
             }
@@ -188,6 +190,7 @@ impl Project {
             }
             service.scale = *number;
         }
+        replicas::check_count(&scaled.services).map_err(ComposeError::usage)?;
         Ok(scaled)
     }
 }

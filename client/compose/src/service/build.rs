@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use berth_wire::maps::CollectMap as _;
 
 use crate::context::ServiceParseContext;
-use crate::definitions::{ConfigOrSecretSource, EXTERNAL_NEEDS_STACK};
+use crate::definitions::{ConfigOrSecret, ConfigOrSecretSource, EXTERNAL_NEEDS_STACK};
 use crate::error::Result;
 use crate::fields::Fields;
 use crate::tree::Node;
@@ -82,10 +82,7 @@ impl BuildConfig {
             return Ok(None);
         };
         fields.reject_unsupported(&UNSUPPORTED_KEYS)?;
-        // Ignore these options, which affect only build speed and attestations, not the image's contents.
-        for cache in ["cache_from", "cache_to", "provenance"] {
-            fields.take(cache);
-        }
+        fields.warn_ignored(&["no_cache_filter"]);
         let platforms = fields.take_strings("platforms")?;
         if platforms.len() > 1 {
             return Err(fields
@@ -93,20 +90,17 @@ impl BuildConfig {
                 .error(format!("{}: not supported: several platforms at once", fields.path)));
         }
 
-        let lookup = |name: &str| context.file_vars.get(context.environment, name);
-        let arguments = fields.take_nullable_string_map("args")?.into_iter();
+        let mut arguments = fields.take_nullable_string_map("args")?;
+        context.fill_in(&mut arguments, &fields.location)?;
         let build = Self {
             context: fields
                 .take_string("context")?
                 .unwrap_or_else(|| context.directory.to_string_lossy().into_owned()),
             dockerfile: fields.take_string("dockerfile")?,
             inline: fields.take_string("dockerfile_inline")?,
-            // A build argument without a value takes it from the environment.
             arguments: arguments
-                .filter_map(|(name, value)| {
-                    let value = value.or_else(|| lookup(&name))?;
-                    Some((name, value))
-                })
+                .into_iter()
+                .filter_map(|(name, value)| Some((name, value?)))
                 .collect_map(),
             labels: fields.take_string_map("labels")?,
             target: fields.take_string("target")?,
@@ -130,7 +124,6 @@ impl BuildConfig {
                 return Err(fields.location.error(message));
             }
         }
-        fields.warn_unknown_keys();
         Ok(Some(build))
     }
 }
@@ -143,7 +136,9 @@ fn parse_build_secrets(fields: &mut Fields<'_>, context: &ServiceParseContext<'_
             .or_else(|| item.get("source")?.as_text())
             .unwrap_or_default();
         let id = item.get("target").and_then(Node::as_text).unwrap_or(source);
-        let text = match context.secrets.get(source).map(|secret| &secret.source) {
+        let definition = context.secrets.get(source);
+        context.spend_text(definition.map_or(0, ConfigOrSecret::text_bytes), &item.location)?;
+        let text = match definition.map(|secret| &secret.source) {
             Some(ConfigOrSecretSource::File(file)) => BuildSecretSource::File(file.clone()),
             Some(ConfigOrSecretSource::Text(text)) => BuildSecretSource::Here(text.clone()),
             Some(ConfigOrSecretSource::Missing(why)) => return Err(item.error(format!("{path}: {source:?}: {why}"))),

@@ -66,7 +66,6 @@ pub(super) fn parse_depends_on(fields: &mut Fields<'_>) -> Result<BTreeMap<Strin
             restart: fields.take_bool_or_false("restart")?,
             required: fields.take_bool("required")?.unwrap_or(true),
         };
-        fields.warn_unknown_keys();
         Ok((name, dependency))
     };
     fields

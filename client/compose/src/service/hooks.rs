@@ -24,11 +24,9 @@ fn parse_stage(service: &mut Fields<'_>, stage: Stage, context: &ServiceParseCon
             return Err(fields.location.error(format!("{path}: a hook needs a command")));
         };
         fields.transform("environment", name_value_list_to_mapping);
-        let variable = |(name, value): (String, Option<String>)| {
-            let value = value.or_else(|| context.file_vars.get(context.environment, &name))?;
-            Some(format!("{name}={value}"))
-        };
-        let environment = fields.take_nullable_string_map("environment")?;
+        let mut environment = fields.take_nullable_string_map("environment")?;
+        context.fill_in(&mut environment, &fields.location)?;
+        let variable = |(name, value): (String, Option<String>)| Some(format!("{name}={}", value?));
         hooks.push(Hook {
             command: command.0,
             user: fields.take_string("user")?.unwrap_or_default(),
@@ -36,7 +34,6 @@ fn parse_stage(service: &mut Fields<'_>, stage: Stage, context: &ServiceParseCon
             working_dir: fields.take_string("working_dir")?.unwrap_or_default(),
             environment: environment.into_iter().filter_map(variable).collect(),
         });
-        fields.warn_unknown_keys();
     }
     Ok(hooks)
 }

@@ -1,6 +1,6 @@
 //! Parses a service's `HostConfig` settings: capabilities, devices, DNS, ports and logging.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use berth_wire::docker::{DeviceMapping, HostConfig, LogConfig, PortMap, Words};
@@ -18,14 +18,10 @@ pub(super) fn parse_host_config(fields: &mut Fields<'_>, context: &ServiceParseC
     let isolation = fields.take_string("isolation")?.unwrap_or_default();
     let logging = match fields.take_mapping("logging")? {
         None => LogConfig::default(),
-        Some(mut logging) => {
-            let log = LogConfig {
-                driver: logging.take_string("driver")?.unwrap_or_default(),
-                config: logging.take_string_map("options")?,
-            };
-            logging.warn_unknown_keys();
-            log
-        }
+        Some(mut logging) => LogConfig {
+            driver: logging.take_string("driver")?.unwrap_or_default(),
+            config: logging.take_string_map("options")?,
+        },
     };
 
     Ok(HostConfig {
@@ -88,7 +84,6 @@ fn parse_devices(fields: &mut Fields<'_>) -> Result<Option<Vec<DeviceMapping>>> 
             path_on_host: host,
             cgroup_permissions: device.take_string("permissions")?.unwrap_or_else(|| "rwm".to_owned()),
         });
-        device.warn_unknown_keys();
     }
     Ok((!devices.is_empty()).then_some(devices))
 }
@@ -105,7 +100,9 @@ fn parse_security_options(fields: &mut Fields<'_>, context: &ServiceParseContext
             return Ok(format!("{name}={value}"));
         }
         let profile_error = |why: String| location.error(format!("{path}: {value}: {why}"));
-        let profile = context.environment.read(&context.directory.join(Path::new(value)));
+        let profile = context
+            .budget
+            .read(context.environment, &context.directory.join(Path::new(value)));
         let profile = profile.map_err(|error| profile_error(error.to_string()))?;
         let profile: serde_json::Value =
             berth_wire::json::from_str(&profile).map_err(|error| profile_error(error.to_string()))?;
@@ -119,7 +116,7 @@ fn parse_security_options(fields: &mut Fields<'_>, context: &ServiceParseContext
 }
 
 /// Parses `ports` and `expose`. Also returns those bindings that have `mode: host`.
-pub(super) fn parse_ports(fields: &mut Fields<'_>) -> Result<(Ports, PortMap)> {
+pub(super) fn parse_ports(fields: &mut Fields<'_>, context: &ServiceParseContext<'_>) -> Result<(Ports, PortMap)> {
     let mut ports = Ports::default();
     let mut host_mode = Ports::default();
 
@@ -133,6 +130,8 @@ pub(super) fn parse_ports(fields: &mut Fields<'_>) -> Result<(Ports, PortMap)> {
             Value::Null | Value::List(_) => return Err(location.error(format!("{path}: expected a port"))),
         };
         let invalid = |why: &str| location.error(format!("{path}: {text:?}: {why}"));
+        let spent = context.budget.spend_ports(range_length(&text));
+        spent.map_err(|exceeded| exceeded.at(&location))?;
         ports.publish(&text).map_err(invalid)?;
         if is_host_mode {
             host_mode.publish(&text).map_err(invalid)?;
@@ -141,6 +140,8 @@ pub(super) fn parse_ports(fields: &mut Fields<'_>) -> Result<(Ports, PortMap)> {
 
     let path = format!("{}.expose", fields.path);
     for (text, location) in fields.take_located_strings("expose")? {
+        let spent = context.budget.spend_ports(range_length(&text));
+        spent.map_err(|exceeded| exceeded.at(&location))?;
         ports
             .expose(&text)
             .map_err(|why| location.error(format!("{path}: {text:?}: {why}")))?;
@@ -148,14 +149,17 @@ pub(super) fn parse_ports(fields: &mut Fields<'_>) -> Result<(Ports, PortMap)> {
 
     // Remove duplicate port bindings.
     for bindings in ports.bindings.values_mut().flatten() {
-        let mut known = Vec::new();
-        bindings.retain(|binding| {
-            let is_new = !known.contains(binding);
-            known.push(binding.clone());
-            is_new
-        });
+        let mut known = BTreeSet::new();
+        bindings.retain(|binding| known.insert((binding.host_ip.clone(), binding.host_port.clone())));
     }
     Ok((ports, host_mode.bindings))
+}
+
+/// The number of container ports in an entry of `ports` or `expose`; 1 for an invalid one.
+fn range_length(text: &str) -> usize {
+    let mut ports = Ports::default();
+    let container_side = text.rsplit(':').next().unwrap_or(text);
+    ports.expose(container_side).map_or(1, |()| ports.exposed.len())
 }
 
 /// Converts a long-syntax port to the short syntax.
@@ -167,11 +171,6 @@ fn long_port_to_short_syntax(fields: &Fields<'_>, item: Node, path: &str) -> Res
     let published = port.take_string("published")?.unwrap_or_default();
     let address = port.take_string("host_ip")?.unwrap_or_default();
     let protocol = port.take_string("protocol")?.unwrap_or_else(|| "tcp".to_owned());
-    // The caller reads `mode`; `name` and `app_protocol` only describe the port.
-    for known in ["mode", "name", "app_protocol"] {
-        port.take(known);
-    }
-    port.warn_unknown_keys();
     let address = if address.contains(':') {
         format!("[{address}]")
     } else {

@@ -11,6 +11,7 @@ use crate::dotenv;
 use crate::error::{Result, SourceLocation};
 use crate::fields::Fields;
 use crate::interpolate::VariableLookup;
+use crate::schema;
 use crate::tree::{Node, Value};
 
 /// Nanoseconds in a second.
@@ -69,13 +70,8 @@ pub(super) fn parse_command_args(fields: &mut Fields<'_>, key: &str) -> Result<O
 fn parse_environment(fields: &mut Fields<'_>, context: &ServiceParseContext<'_>) -> Result<Vec<String>> {
     let files = fields.take_list("env_file")?;
     let project_variable = |name: &str| context.file_vars.get(context.environment, name);
-    let declared = fields.take_nullable_string_map("environment")?.into_iter();
-    let declared: BTreeMap<String, Option<String>> = declared
-        .map(|(name, value)| {
-            let value = value.or_else(|| project_variable(&name));
-            (name, value)
-        })
-        .collect_map();
+    let mut declared = fields.take_nullable_string_map("environment")?;
+    context.fill_in(&mut declared, &fields.location)?;
 
     let mut values = declared
         .iter()
@@ -116,18 +112,19 @@ fn load_env_file(
         Some("raw") => true,
         Some(other) => return Err(location.error(format!("{path}: not supported: the format {other:?}"))),
     };
-    file.warn_unknown_keys();
 
-    match context.environment.read(Path::new(&name)) {
+    match context.budget.read(context.environment, Path::new(&name)) {
         Ok(text) if raw => {
             for (name, value) in dotenv::parse_raw(&text) {
                 if let Some(value) = value.or_else(|| variables(&name)) {
+                    let spent = context.budget.spend_variable(value.len());
+                    spent.map_err(|exceeded| exceeded.at(&location))?;
                     values.insert(name, value);
                 }
             }
             Ok(())
         }
-        Ok(text) => dotenv::parse(&name.into(), &text, variables, values, context.warnings),
+        Ok(text) => dotenv::parse(&name.into(), &text, variables, values, context.warnings, context.budget),
         Err(error) if !required && error.kind() == std::io::ErrorKind::NotFound => Ok(()),
         Err(error) => Err(location.error(format!("{path}: {name}: {error}"))),
     }
@@ -135,12 +132,24 @@ fn load_env_file(
 
 fn parse_labels(fields: &mut Fields<'_>, context: &ServiceParseContext<'_>) -> Result<BTreeMap<String, String>> {
     let path = format!("{}.label_file", fields.path);
+    let files_location = fields.location_of("label_file");
     let mut labels = BTreeMap::new();
     for (name, location) in fields.take_located_strings("label_file")? {
-        let text = context.environment.read(Path::new(&name));
+        let text = context.budget.read(context.environment, Path::new(&name));
         let text = text.map_err(|error| location.error(format!("{path}: {name}: {error}")))?;
-        dotenv::parse(&name.into(), &text, &|_| None, &mut labels, context.warnings)?;
+        dotenv::parse(
+            &name.into(),
+            &text,
+            &|_| None,
+            &mut labels,
+            context.warnings,
+            context.budget,
+        )?;
     }
+    for name in labels.keys() {
+        schema::check_label(name, &files_location, &path, context.warnings)?;
+    }
+
     let location = fields.location_of("labels");
     labels.extend(fields.take_string_map("labels")?);
     reject_reserved_labels(&labels, &location, &fields.path)?;
@@ -177,14 +186,12 @@ fn parse_healthcheck(fields: &mut Fields<'_>) -> Result<Option<HealthConfig>> {
         },
     };
 
-    let health = HealthConfig {
+    Ok(Some(HealthConfig {
         test,
         interval: fields.take_duration_nanos("interval")?.unwrap_or_default(),
         timeout: fields.take_duration_nanos("timeout")?.unwrap_or_default(),
         start_period: fields.take_duration_nanos("start_period")?.unwrap_or_default(),
         start_interval: fields.take_duration_nanos("start_interval")?.unwrap_or_default(),
         retries: fields.take_number("retries")?.unwrap_or_default(),
-    };
-    fields.warn_unknown_keys();
-    Ok(Some(health))
+    }))
 }

@@ -63,7 +63,6 @@ pub(super) fn parse_resource_limits(fields: &mut Fields<'_>, host: &mut HostConf
             ("device_write_iops", "block device rate limits (device_write_iops)"),
             ("weight_device", "block device weights (weight_device)"),
         ])?;
-        blkio.warn_unknown_keys();
     }
 
     host.restart_policy = fields.take_parsed("restart", parse_restart_policy)?.unwrap_or_default();
@@ -84,7 +83,6 @@ fn parse_deploy(service: &Fields<'_>, node: Node, host: &mut HostConfig) -> Resu
             host.nano_cpus = limits.take_parsed("cpus", size::nano_cpus)?.unwrap_or(host.nano_cpus);
             host.memory = limits.take_byte_size("memory")?.unwrap_or(host.memory);
             host.pids_limit = limits.take_number("pids")?.or(host.pids_limit);
-            limits.warn_unknown_keys();
         }
         if let Some(mut reservations) = resources.take_mapping("reservations")? {
             host.memory_reservation = reservations
@@ -95,19 +93,14 @@ fn parse_deploy(service: &Fields<'_>, node: Node, host: &mut HostConfig) -> Resu
                 ("generic_resources", "Swarm resources (generic_resources)"),
             ])?;
             reservations.warn_no_effect(&["cpus"]);
-            reservations.warn_unknown_keys();
         }
-        resources.warn_unknown_keys();
     }
 
     if let Some(policy) = fields.take_mapping("restart_policy")? {
         host.restart_policy = parse_deploy_restart_policy(policy)?;
     }
 
-    // Ignore `deploy.labels`, which apply only to the services of a stack.
-    fields.take("labels");
     fields.warn_no_effect(&["placement", "update_config", "rollback_config", "endpoint_mode"]);
-    fields.warn_unknown_keys();
     Ok(DeploySettings {
         replicas,
         mode,
@@ -132,7 +125,6 @@ fn parse_deploy_restart_policy(mut policy: Fields<'_>) -> Result<RestartPolicy> 
 
     let max_attempts = policy.take_number("max_attempts")?.unwrap_or_default();
     policy.warn_no_effect(&["delay", "window"]);
-    policy.warn_unknown_keys();
     Ok(RestartPolicy {
         name: name.to_owned(),
         maximum_retry_count: if name == "on-failure" { max_attempts } else { 0 },
@@ -180,7 +172,6 @@ fn parse_ulimits(fields: &mut Fields<'_>) -> Result<Vec<Ulimit>> {
         let mut pair = fields.nested(node, &format!("{path}.{name}"))?;
         let soft = pair.take_number("soft")?;
         let hard = pair.take_number("hard")?;
-        pair.warn_unknown_keys();
         // A limit of -1 is unlimited.
         let soft = soft.or(hard).unwrap_or(-1);
         Ok(Ulimit {

@@ -7,6 +7,7 @@ use berth_wire::docker::service::{
     UPDATE_ORDERS, UpdateConfig,
 };
 use berth_wire::docker::{Empty, HealthConfig, ImageConfig};
+use berth_wire::labels::known::{Level, level_of};
 use berth_wire::size;
 
 use super::status::StackService;
@@ -52,6 +53,8 @@ impl<'a> Deployment<'a> {
         warn_of_awaited_schedules(project, service, warnings);
 
         let mut labels = fields.take_string_map("labels")?;
+        labels.retain(|name, _| level_of(name) != Some(Level::Container));
+        labels.extend(service.labels.of_service.clone());
         labels.extend(service.routes.labels.clone());
         labels.extend(service.job.0.clone());
         Ok(Self {
@@ -197,16 +200,13 @@ fn parse_placement(mut fields: Fields<'_>) -> Result<Placement> {
         };
         let spread = Spread { descriptor };
         preferences.push(Preference { spread });
-        preference.warn_unknown_keys();
     }
-    let placement = Placement {
+    Ok(Placement {
         constraints: fields.take_strings("constraints")?,
         preferences,
         max_replicas: fields.take_number("max_replicas_per_node")?,
         platforms: Vec::new(),
-    };
-    fields.warn_unknown_keys();
-    Ok(placement)
+    })
 }
 
 fn parse_reservations(mut fields: Fields<'_>) -> Result<Option<Reservations>> {
@@ -221,16 +221,14 @@ fn parse_update_config(mut fields: Fields<'_>) -> Result<Option<UpdateConfig>> {
         let ratio = text.parse::<f64>().ok().filter(|ratio| (0.0..=1.0).contains(ratio));
         ratio.ok_or("it must be a number from 0 to 1")
     })?;
-    let config = UpdateConfig {
+    Ok(Some(UpdateConfig {
         parallelism: fields.take_number("parallelism")?,
         delay: fields.take_duration_nanos("delay")?,
         monitor: fields.take_duration_nanos("monitor")?,
         max_failure_ratio: ratio,
         failure_action: take_choice(&mut fields, "failure_action", FAILURE_ACTIONS)?,
         order: take_choice(&mut fields, "order", UPDATE_ORDERS)?,
-    };
-    fields.warn_unknown_keys();
-    Ok(Some(config))
+    }))
 }
 
 fn parse_restart_limits(mut fields: Fields<'_>) -> Result<RestartConfig> {

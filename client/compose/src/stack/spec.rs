@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use berth_wire::docker::service::{EndpointSpec, PortConfig, ServiceSpec};
 use berth_wire::docker::{ContainerSummary, CreateRequest, ImageConfig, ImageInspect};
+use berth_wire::labels::known::{Level, level_of};
 use berth_wire::labels::{NEIGHBOURS_LABEL, VOLUMES_LABEL};
 use berth_wire::message;
 use berth_wire::message::Message;
@@ -451,6 +452,7 @@ impl Translator<'_> {
         let alias = service.container_name.clone();
         let alias = alias.unwrap_or_else(|| format!("{name}{separator}{}{separator}#", service.name));
         let labels = &mut request.config.labels;
+        labels.retain(|name, _| level_of(name) != Some(Level::Service));
         labels.extend(names::stack_labels(name));
         labels.extend(names::container_labels(name, &service.name));
         labels.insert(names::ALIAS_LABEL.to_owned(), alias);

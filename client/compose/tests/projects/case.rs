@@ -22,7 +22,7 @@ pub(crate) struct Case {
     pub(crate) variables: BTreeMap<String, String>,
     pub(crate) flags: Vec<String>,
     pub(crate) differs: bool,
-    options: LoadOptions,
+    pub(crate) options: LoadOptions,
 }
 
 impl LoadEnvironment for Case {
