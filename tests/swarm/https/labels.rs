@@ -279,15 +279,16 @@ fn a_password_follows_its_label_and_secret() {
     expect(["401", "401", "200"]);
 
     // The password outlasts an empty variable, which changes nothing else either.
-    let inspect = |format: &str| {
-        site.cluster
-            .docker(&format!("service inspect -f {format} shop_web"))
-            .ok()
+    let labels = || {
+        let output = site.cluster.docker("service inspect -f {{.Spec.Labels}} shop_web");
+        output.ok().to_owned()
     };
     let releases = || project.compose("releases").ok().lines().count();
-    let before = (inspect("{{.Spec.Labels}}"), releases());
-    deploy("", second);
-    assert_eq!((inspect("{{.Spec.Labels}}"), releases()), before);
+    let before = (labels(), releases());
+    project.write(".env", "");
+    let unchanged = project.compose("up -d");
+    assert!(unchanged.stderr.contains("keeps the passwords"), "{unchanged:?}");
+    assert_eq!((labels(), releases()), before);
     site.cluster.docker("secret rm shop_team").assert_fails("shop_web");
     expect(["401", "401", "200"]);
 
@@ -300,7 +301,7 @@ fn a_password_follows_its_label_and_secret() {
     for line in ["rollback -d", "update -d --label-rm berth.https.users"] {
         let output = site.cluster.docker(&format!("service {line} shop_web"));
         assert!(output.stderr.contains("keeps the passwords"), "{line}: {output:?}");
-        assert!(inspect("{{.Spec.Labels}}").contains("berth.https.users:team"));
+        assert!(labels().contains("berth.https.users:team"));
     }
     expect(["401", "401", "200"]);
 

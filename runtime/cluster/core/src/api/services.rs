@@ -15,8 +15,7 @@ use berth_scheduler::network::ambiguous_names;
 use berth_scheduler::report::leftovers::{bind_warning, volume_warnings};
 use berth_scheduler::report::{docker, plan_deploy, unconfirmed_stops, without_services};
 use berth_scheduler::services::commands::{self, Deploy};
-use berth_scheduler::services::https::choose_port;
-use berth_scheduler::services::https::password::kept_password_warning;
+use berth_scheduler::services::https::{choose_port, password};
 use berth_scheduler::services::order::{self, Subject};
 use berth_scheduler::services::parse::{ParsedSpec, parse_spec, preference_warnings, time_limit_warning};
 use berth_scheduler::services::stopping::set_stopped;
@@ -206,18 +205,9 @@ async fn update(
         }
         "previous" => {
             let decide = |state: &State| commands::roll_back_service(state, &id, version, None, now_nanos());
-            let before = joined.store.snapshot();
+            let kept_password = password::rollback_warning(&joined.store.snapshot(), &id);
             joined.store.commit_guarded(&decide).await?;
-
-            let after = joined.store.snapshot();
-            let requested = before
-                .services
-                .all
-                .get(&id)
-                .and_then(|service| service.previous.as_ref());
-            let mut warnings = writer_warnings(&after, &id);
-            warnings.extend(requested.and_then(|requested| kept_password_warning(&after, &id, &requested.spec)));
-            warnings
+            [writer_warnings(&joined.store.snapshot(), &id), messages(kept_password)].concat()
         }
         other => {
             return Err(ClusterError::bad_request(format!(
@@ -403,7 +393,7 @@ async fn deploy_spec(
         messages(request.ignored_log_options()),
         messages(preference_warnings(&dry_run.parsed.spec)),
         messages(time_limit_warning(&dry_run.parsed.spec)),
-        messages(kept_password_warning(&after, id, &dry_run.parsed.spec)),
+        messages(password::deploy_warning(&after, id, &dry_run.parsed.spec)),
         messages(bind_notice),
         messages(port_warnings),
         messages(volume_warnings(&before, &after, id)),

@@ -10,6 +10,7 @@ use berth_scheduler::report::backups::unsaved_data;
 use berth_scheduler::report::forecast::plain::forecast_containers;
 use berth_scheduler::report::forecast::{DeployStep, forecast_project, state_before_deploy};
 use berth_scheduler::services::commands::MAX_SERVICES;
+use berth_scheduler::services::https::password;
 use berth_scheduler::{RunState, State};
 use berth_wire::forecast::{Forecast, ForecastRequest, PlainDeploy, PlannedService, ProjectForecast};
 use berth_wire::ids::{ContainerId, HostId};
@@ -158,7 +159,7 @@ async fn critical_hosts(joined: &JoinedHost) -> BTreeSet<HostId> {
     critical.map(|row| HostId::new(&row.host.id)).collect()
 }
 
-/// The steps in the order of `services`, each with the warnings about its image.
+/// The steps in the order of `services`, each with its warnings.
 async fn read_steps(
     joined: &Arc<JoinedHost>,
     state: &Arc<State>,
@@ -214,5 +215,8 @@ async fn read_step(
         after: service.after.clone(),
         is_forced: service.is_forced,
     };
-    Ok((step, images.warnings))
+
+    let mut warnings = images.warnings;
+    warnings.extend(password::deploy_warning(state, &step.id, &parsed.spec));
+    Ok((step, warnings))
 }

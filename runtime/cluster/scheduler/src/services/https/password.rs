@@ -103,15 +103,24 @@ fn last_released<'a>(state: &'a State, spec: &ServiceSpec) -> impl Iterator<Item
     ids.filter_map(|id| Some(&state.services.released.get(id)?.value.deployment))
 }
 
-/// The warning for a service whose routes have a password that the `requested` spec lacks.
+/// The warning for a deploy of the `requested` spec that leaves the service's routes their password.
 #[must_use]
-pub fn kept_password_warning(state: &State, id: &ServiceId, requested: &ServiceSpec) -> Option<Message> {
-    let service = state.services.all.get(id)?;
-    let secret = service.current.settings.https.as_ref()?.users.clone()?;
+pub fn deploy_warning(state: &State, id: &ServiceId, requested: &ServiceSpec) -> Option<Message> {
+    warning(state, id).filter(|_| Users::of(requested) == Users::Unset)
+}
 
+/// The same for a rollback to the previous spec. `state` is the one before it.
+#[must_use]
+pub fn rollback_warning(state: &State, id: &ServiceId) -> Option<Message> {
+    let previous = state.services.all.get(id)?.previous.as_ref()?;
+    warning(state, id).filter(|_| Users::of(&previous.spec).secret().is_none())
+}
+
+fn warning(state: &State, id: &ServiceId) -> Option<Message> {
+    let service = state.services.all.get(id)?;
     let cause = HttpsCause::PasswordKept {
         service_name: service.name.clone(),
-        secret,
+        secret: service.current.settings.https.as_ref()?.users.clone()?,
     };
-    Users::of(requested).secret().is_none().then(|| cause.into())
+    Some(cause.into())
 }

@@ -485,7 +485,7 @@ fn a_kept_password_is_no_change_and_follows_its_route() {
 
     let empty = with_users("web", "");
     assert!(crate::services::order::unchanged_service(&state, &empty).is_some());
-    assert!(password::kept_password_warning(&state, &web, &empty.parsed.spec).is_some());
+    assert!(password::deploy_warning(&state, &web, &empty.parsed.spec).is_some());
 
     commit(&mut state, |state| create_service(state, &app, &with_users("app", "")));
     assert_eq!(state.users_secret_name(&state.services.all[&app]), Some("team"));
