@@ -113,6 +113,10 @@ fn cluster_port_serves_all_hosts_to_clients_with_certificates() {
             laptop.check_containers_on(&format!("host{other}"));
             let build = "mkdir -p image; cp data image; printf 'FROM app\nCOPY data /' > image/Dockerfile";
             laptop.shell(&format!("{build}; docker buildx build image")).ok();
+            let labels = "seq -f 'label%050000.0f=' 100 > labels";
+            let oversized = laptop.shell(&format!("{labels}; docker create --label-file labels app true"));
+            oversized.assert_fails("limit of 4194304 bytes");
+
             for (flags, status) in [
                 ("", "000"),
                 ("--cert stolen.pem --key stolen-key.pem", "000"),

@@ -1,5 +1,6 @@
 //! The keys API as containers see it. Clients run in a container's network namespace, which is its identity.
 
+mod attributes;
 mod boot;
 mod catalog;
 mod consul;

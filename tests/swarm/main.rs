@@ -57,6 +57,7 @@ mod sites;
 mod socket;
 mod status;
 mod surplus;
+mod terminal;
 mod view;
 mod volumes;
 

@@ -4,7 +4,7 @@
 use std::io::{Read as _, Write as _};
 use std::os::unix::net::UnixStream;
 
-use berth_harness::{Hosts, Process, need_root, until};
+use berth_harness::{Hosts, Process, need_root, request_unix, run, until};
 
 use crate::{
     TIMEOUT, berth, berth_on_cluster_socket, cluster_docker_cli, run_sleep_container, schedule_only_on, start_cluster,
@@ -159,4 +159,52 @@ fn clients_killed_while_attached_to_an_idle_container_leak_no_connections() {
     until("their connections to close", TIMEOUT, || {
         (descriptors() < before + 10).then_some(())
     });
+}
+
+#[test]
+fn an_oversized_request_gets_an_error_that_names_the_limit() {
+    let hosts = start_cluster(1);
+    let label_file = hosts.path(0, "labels");
+    let labels = (0..400).map(|number| format!("label{number}={}\n", "x".repeat(50_000)));
+    let labels = String::from_iter(labels);
+    std::fs::write(&label_file, &labels).unwrap();
+
+    let create = ["create", "--label-file", label_file.to_str().unwrap(), "app", "true"];
+    for (socket, dockers, limit) in [
+        ("berth.sock", hosts.docker(0), "limit of 16777216 bytes"),
+        ("cluster.sock", hosts.cluster_docker_clis(0), "limit of 4194304 bytes"),
+    ] {
+        run(&mut hosts.command(0, socket, &create), TIMEOUT).assert_fails(limit);
+        for docker in dockers {
+            docker.run(&create).assert_fails(limit);
+        }
+    }
+
+    // This client sends everything before it reads.
+    for (socket, method, target, status, message) in [
+        ("berth.sock", "POST", "/services/create", 413, "limit of 2097152 bytes"),
+        (
+            "cluster.sock",
+            "POST",
+            "/services/create",
+            413,
+            "limit of 2097152 bytes",
+        ),
+        ("cluster.sock", "POST", "/volumes/create", 413, "limit of 4194304 bytes"),
+        (
+            "cluster.sock",
+            "PUT",
+            "/containers/missing/archive?path=/",
+            404,
+            "No such container",
+        ),
+    ] {
+        let json = [("Content-Type", "application/json")];
+        let response = request_unix(&hosts.path(0, socket), method, target, &json, labels.as_bytes()).unwrap();
+        let text = response.text();
+        assert!(
+            response.status == status && text.contains(message),
+            "{socket} {target}: {text}"
+        );
+    }
 }

@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 
 use super::{App, SOCKET, docker_ok};
 use crate::services::fixture::Fixture;
-use crate::{TIMEOUT, berth};
+use crate::{TIMEOUT, berth, registered_addresses, run_shell_on_host, start_cluster};
 
 fn consul(app: &App, method: &str, path: &str, body: &Value) -> Value {
     let (target, body) = (format!("/v1/{path}"), body.to_string());
@@ -97,4 +97,27 @@ fn a_service_is_listed_without_the_port_that_has_its_own_name() {
         consul(&task, "GET", "catalog/services", &Value::Null),
         json!({"admin": [], "web": []})
     );
+}
+
+#[test]
+fn a_port_is_registered_at_the_address_where_it_is_published() {
+    let hosts = start_cluster(2);
+    let docker = hosts.docker(0).remove(0);
+    run_shell_on_host(&hosts, 0, "ip addr add 198.51.100.7/32 dev eth0");
+    run_shell_on_host(&hosts, 1, "ip route add 198.51.100.7/32 dev eth0");
+    let first_address = format!("{}:8083", hosts.lan.address(0));
+
+    for (name, flags, expected) in [
+        ("second", "-p 198.51.100.7:8081:80", "198.51.100.7:8081"),
+        ("twice", "-p 127.0.0.1:8082:80 -p 8083:80", &first_address),
+    ] {
+        App::run(&docker, name, flags);
+        let found = eventually(name, TIMEOUT, || registered_addresses(&hosts, 1, name).pop());
+        assert_eq!(found, expected);
+
+        let connect = || request(found.parse().unwrap(), "GET", "/", &[], b"");
+        eventually(&format!("{found} to respond"), TIMEOUT, || {
+            hosts.lan.on_host(1, connect).ok()
+        });
+    }
 }
