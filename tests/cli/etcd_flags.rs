@@ -4,7 +4,7 @@ use std::net::{SocketAddr, TcpListener};
 use std::os::unix::fs::symlink;
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use berth_harness::{Process, Scratch, Store, V3JsonClient, free_port, request, run, until};
 use serde_json::json;
@@ -362,7 +362,11 @@ fn a_token_expires_when_the_flags_say_so() {
             client.put("k", "1").ok().map(|_| client)
         });
 
-        std::thread::sleep(Duration::from_secs(3));
+        // Polling with the token would prolong it.
+        let last_use = Instant::now();
+        until("the token's lifetime to pass", TIMEOUT, || {
+            (last_use.elapsed() > Duration::from_secs(3)).then_some(())
+        });
         assert_eq!(client.get("k").unwrap_err(), "etcdserver: invalid auth token", "{flag}");
     }
 }

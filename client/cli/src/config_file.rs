@@ -116,7 +116,7 @@ fn settings_from_etcd_env(
 ) -> Result<Vec<(String, String)>, String> {
     if let Some(name) = unread_restriction(&variable) {
         return Err(format!(
-            "{name}: it may restrict access, and berth store cannot obey it. Unset it, or run berth under the name etcd"
+            "{name}: it may restrict access, and this command cannot obey it. Unset it, or link the binary as etcd"
         ));
     }
 
