@@ -4,7 +4,8 @@ use std::io::Write as _;
 use std::time::{Duration, Instant};
 
 use berth_checker::prng::Prng;
-use berth_harness::{Cluster, Disk, Scratch, need_root, request, short_or_full, until};
+use berth_harness::{Cluster, Disk, Scratch, V3JsonClient, need_root, request, short_or_full, until};
+use serde_json::json;
 
 use crate::nemesis::sleep_ms;
 use crate::recorder::{PROBE_KEY, assert_history_consistent, record_history};
@@ -257,6 +258,58 @@ fn leader_stays_and_reads_work_when_all_disks_are_full() {
         std::fs::remove_file(&fillers[at]).unwrap();
     }
     cluster.wait_all_healthy();
+    drop(cluster);
+}
+
+#[test]
+fn a_sole_voter_with_a_full_disk_refuses_forwarded_writes() {
+    need_root();
+    let scratch = Scratch::new();
+    let disk = Disk::new(scratch.join("disk0"), scratch.join("m0"), DISK_SIZE);
+    let mut cluster = Cluster::start(&berth(), &scratch, 1, &[]);
+    cluster.wait_all_healthy();
+
+    let (voter, learner) = (0, cluster.prepare_member(&scratch));
+    let url = format!("http://{}", cluster.members()[learner].peer);
+    let added = json!({"peerURLs": [url], "isLearner": true});
+    V3JsonClient::new(cluster.client(voter)).ok("cluster/member/add", &added);
+    cluster.start_joining(learner, &cluster.initial_cluster(voter, learner), &[]);
+
+    let send = |at, method, key: &str, form: &str| cluster.request(at, method, &format!("/v2/keys/{key}"), form);
+    let wait_for_write = |key| {
+        until("a forwarded write", Duration::from_secs(60), || {
+            let response = send(learner, "PUT", key, "value=1&ttl=600");
+            response.ok().filter(|response| response.status < 300)
+        })
+    };
+    for key in ["deleted", "expiring"] {
+        wait_for_write(key);
+    }
+
+    let filler = disk.fill();
+    let on_voter = until("a refused write", Duration::from_secs(60), || {
+        Some(send(voter, "PUT", "probe", "value=1").unwrap()).filter(|response| response.status == 503)
+    });
+
+    // Together, these are more than the log has left.
+    let large = format!("value={}", "x".repeat(1 << 20));
+    for _ in 0..40 {
+        let refused = send(learner, "PUT", "large", &large).unwrap();
+        assert_eq!((refused.status, refused.text()), (503, on_voter.text()));
+    }
+    let refused = V3JsonClient::new(cluster.client(learner)).put("k", "1").unwrap_err();
+    assert_eq!(refused, "etcdserver: mvcc: database space exceeded");
+    assert_eq!(send(voter, "GET", "large", "").unwrap().status, 404);
+
+    assert_eq!(send(learner, "DELETE", "deleted", "").unwrap().status, 200);
+    let renewal = send(learner, "PUT", "expiring", "refresh=true&ttl=1&prevExist=true");
+    assert_eq!(renewal.unwrap().status, 200);
+    until("the key's expiry", Duration::from_secs(60), || {
+        (send(learner, "GET", "expiring", "").unwrap().status == 404).then_some(())
+    });
+
+    std::fs::remove_file(filler).unwrap();
+    wait_for_write("after");
     drop(cluster);
 }
 

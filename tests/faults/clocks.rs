@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use berth_harness::{Scratch, Store, request, until};
 
+use crate::berth;
 use crate::raw::{FORM_CONTENT_TYPE, wrapper_script};
 
 /// Monotonic clock offsets in seconds, one per start: far ahead, back to zero, further ahead, and back to almost zero.
@@ -136,4 +137,31 @@ fn clock_jump_across_restart_neither_shortens_nor_extends_leases() {
     let ttl = left.json()["node"]["ttl"].as_u64().unwrap();
     assert!((500..=600).contains(&ttl), "{ttl}");
     leases.store.stop();
+}
+
+#[test]
+fn a_restart_of_a_quiet_store_keeps_the_elapsed_part_of_a_ttl() {
+    const TTL_SECS: u64 = 600;
+    let scratch = Scratch::new();
+    let mut store = Store::start(&berth(), &scratch);
+    let seconds_left = |store: &Store| {
+        let response = request(store.address(), "GET", "/v2/keys/lock", &[], b"").unwrap();
+        response.json()["node"]["ttl"].as_u64().unwrap()
+    };
+
+    let sent_at = Instant::now();
+    let target = format!("/v2/keys/lock?value=holder&ttl={TTL_SECS}");
+    assert_eq!(request(store.address(), "PUT", &target, &[], b"").unwrap().status, 201);
+    let before = until("some seconds to pass", Duration::from_secs(60), || {
+        Some(seconds_left(&store)).filter(|left| *left <= TTL_SECS - 3)
+    });
+    store.stop();
+    store.restart();
+
+    let after = seconds_left(&store);
+    assert!(after <= before + 1, "{before} s were left, and now {after} s");
+    assert!(
+        after + sent_at.elapsed().as_secs() + 1 >= TTL_SECS,
+        "only {after} s are left"
+    );
 }

@@ -1,7 +1,7 @@
 //! Startup failures and their error messages, which must name the cause.
 
 use std::net::TcpListener;
-use std::os::unix::fs::OpenOptionsExt as _;
+use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
 use std::os::unix::process::CommandExt as _;
 use std::time::Duration;
 
@@ -114,8 +114,7 @@ fn a_bit_flip_in_the_log_is_found_and_never_served() {
         .unwrap();
     }
     store.kill();
-    // Corrupt the first acknowledged value. It is far from the end of the Raft log, so the store cannot
-    // mistake the damage for an incomplete final write.
+    // Corrupt the first acknowledged value.
     let mut damaged = 0;
     let mut dirs = vec![scratch.join("store")];
     while let Some(dir) = dirs.pop() {
@@ -147,6 +146,43 @@ fn a_bit_flip_in_the_log_is_found_and_never_served() {
         ],
         &["log"],
     );
+}
+
+#[test]
+fn a_damaged_last_write_is_refused_until_the_log_is_cut() {
+    let scratch = Scratch::new();
+    let data = scratch.join("store");
+    let mut store = Store::start_in(&berth(), &data, &[]);
+    let last = "x".repeat(2_000);
+    for value in ["former", &last] {
+        let target = format!("/v2/keys/key?value={value}");
+        assert!(request(store.address(), "PUT", &target, &[], b"").unwrap().status < 300);
+    }
+
+    // Beyond the rest of the value's batch, only its confirmation can follow.
+    const MAX_REST_OF_BATCH_BYTES: usize = 128;
+    let segment = data.join("log/0000000000000001.wal");
+    let start = until("the confirmation of the last write", Duration::from_secs(60), || {
+        let bytes = std::fs::read(&segment).unwrap();
+        let start = bytes.windows(last.len()).position(|window| window == last.as_bytes())?;
+        let after = &bytes[start + last.len() + MAX_REST_OF_BATCH_BYTES..];
+        after[..64].iter().any(|byte| *byte != 0).then_some(start)
+    });
+    store.kill();
+
+    // Without the confirmation, these zeros would pass for sectors that a power cut has lost.
+    let file = std::fs::File::options().write(true).open(&segment).unwrap();
+    file.write_all_at(&vec![0; last.len()], start as u64).unwrap();
+    let listen = ["--listen-client", "127.0.0.1:0", "--listen-peer", "127.0.0.1:0"];
+    let refused = berth().run(&[&["store", "--data-dir", data.to_str().unwrap()], &listen[..]].concat());
+    refused.assert_fails("restore a backup");
+
+    // The manual's last resort gives up the damaged write, and keeps the others.
+    let (_, rest) = refused.stderr.split_once("is damaged at byte ").unwrap();
+    file.set_len(rest.split_once(':').unwrap().0.parse().unwrap()).unwrap();
+    store.restart();
+    let read = request(store.address(), "GET", "/v2/keys/key", &[], b"").unwrap();
+    assert_eq!(read.json()["node"]["value"], "former");
 }
 
 #[test]

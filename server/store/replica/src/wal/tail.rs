@@ -39,7 +39,8 @@ pub(super) fn may_be_torn(segment: &[u8], seed: u32, offset: usize) -> bool {
     };
 
     let data_end = offset + HEADER_BYTES + header.length;
-    is_cut_before(data_end) || has_lost_sector(offset..offset + header.disk_size())
+    let record_end = offset + header.disk_size();
+    record_end > segment.len() || is_cut_before(data_end) || has_lost_sector(offset..record_end)
 }
 
 fn split_into_sectors(range: Range<usize>) -> impl Iterator<Item = Range<usize>> {
