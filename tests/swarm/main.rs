@@ -26,6 +26,7 @@ mod join;
 mod kept_logs;
 mod keys_socket;
 mod leave;
+mod local_users;
 mod log_defaults;
 mod machines;
 mod monitoring;

@@ -3,10 +3,12 @@
 
 use std::collections::BTreeSet;
 use std::io;
+use std::net::{SocketAddr, UdpSocket};
+use std::os::unix::fs::fchown;
 use std::time::Duration;
 
 use berth_sdk::Attached;
-use tokio::net::TcpStream;
+use tokio::net::{TcpSocket, TcpStream, lookup_host};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
@@ -25,6 +27,9 @@ const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// The same with a tunnel, where each attempt is a request that the host may audit.
 const TUNNEL_RETRY_DELAY: Duration = Duration::from_secs(1);
+
+/// The ID of the user `nobody`.
+const NOBODY: u32 = 65_534;
 
 /// A connection to an instance.
 pub(super) enum Upstream {
@@ -166,10 +171,36 @@ impl<'a> BackendConnector<'a> {
 /// Opens a TCP connection to a service instance, with a timeout.
 pub(super) async fn dial(backend: &BackendAddress) -> io::Result<TcpStream> {
     let connected = async {
-        match &backend.host {
-            Host::Address(address) => TcpStream::connect((*address, backend.port)).await,
-            Host::Name(name) => TcpStream::connect((name.to_string(), backend.port)).await,
+        let addresses: Vec<SocketAddr> = match &backend.host {
+            Host::Address(address) => vec![SocketAddr::from((*address, backend.port))],
+            Host::Name(name) => lookup_host((name.to_string(), backend.port)).await?.collect(),
+        };
+
+        let mut result = Err(io::ErrorKind::HostUnreachable.into());
+        for address in addresses {
+            result = connect_without_privileges(address).await;
+            if result.is_ok() {
+                break;
+            }
         }
+        result
     };
     timeout(CONNECT_TIMEOUT, connected).await?
+}
+
+/// Any user can register the address of the host's store, which trusts a socket of root. So root's ambassador reaches
+/// this machine as `nobody`. Other connections keep their user, by which a firewall may choose.
+async fn connect_without_privileges(address: SocketAddr) -> io::Result<TcpStream> {
+    let socket = if address.is_ipv4() {
+        TcpSocket::new_v4()?
+    } else {
+        TcpSocket::new_v6()?
+    };
+
+    let ip = address.ip().to_canonical();
+    if ip.is_loopback() || UdpSocket::bind((ip, 0)).is_ok() {
+        // Only root can give a socket away.
+        drop(fchown(&socket, Some(NOBODY), None));
+    }
+    socket.connect(address).await
 }
