@@ -4,10 +4,8 @@
 use std::cell::Cell;
 use std::fmt;
 use std::io;
-use std::path::Path;
 
 use crate::error::{ComposeError, Result, SourceLocation};
-use crate::load::LoadEnvironment;
 use crate::tree::{Node, Value};
 
 /// The keys, values, lists and mappings of a project, with every copy. Enough for 1,000 services with 20 variables and
@@ -106,9 +104,9 @@ impl Budget {
         spend(&self.ports, count, MAX_PORTS, Exceeded::Ports)
     }
 
-    /// Reads a file, and counts it and its text.
-    pub(crate) fn read(&self, environment: &dyn LoadEnvironment, path: &Path) -> io::Result<String> {
-        let text = environment.read(path)?;
+    /// Counts a file that has been `read`, and its text.
+    pub(crate) fn spend_file(&self, read: io::Result<String>) -> io::Result<String> {
+        let text = read?;
         let spent = spend(&self.files, 1, MAX_FILES, Exceeded::Files).and_then(|()| self.spend_text(text.len()));
         spent.map_err(|exceeded| io::Error::other(exceeded.to_string()))?;
         Ok(text)

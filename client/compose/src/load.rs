@@ -310,7 +310,7 @@ impl<'a> Loader<'a> {
     /// Parses a file's YAML documents, which are later merged like separate files.
     fn parse(&self, file: &Path) -> Result<Vec<Node>> {
         let name = self.display_path(file);
-        let text = self.budget.read(self.environment, file).map_err(|error| {
+        let text = self.budget.spend_file(self.environment.read(file)).map_err(|error| {
             let location = SourceLocation {
                 file: name.clone(),
                 line: 0,

@@ -6,7 +6,7 @@ use std::path::Path;
 use berth_wire::docker::{BindOptions, Empty, Mount, PathSet, TmpfsOptions, VolumeOptions};
 use berth_wire::size;
 
-use crate::context::ServiceParseContext;
+use crate::budget::Budget;
 use crate::definitions::{ConfigOrSecret, ConfigOrSecretSource, EXTERNAL_NEEDS_STACK, Volume};
 use crate::error::{ComposeError, Result, SourceLocation};
 use crate::fields::Fields;
@@ -321,9 +321,9 @@ impl Mounts {
         key: &str,
         base_dir: &str,
         declared: &BTreeMap<String, ConfigOrSecret>,
-        context: &ServiceParseContext<'_>,
+        warnings: &Warnings,
+        budget: &Budget,
     ) -> Result<()> {
-        let warnings = context.warnings;
         let path = format!("{}.{key}", fields.path);
         for mut item in fields.take_list(key)? {
             if item.as_text().is_some() {
@@ -336,7 +336,8 @@ impl Mounts {
             let definition = declared
                 .get(&source)
                 .ok_or_else(|| location.error(format!("{path}: there is no {source:?} in the top-level {key}")))?;
-            context.spend_text(definition.text_bytes(), &location)?;
+            let spent = budget.spend_text(definition.text_bytes());
+            spent.map_err(|exceeded| exceeded.at(&location))?;
 
             let target = fields.take_string("target")?.unwrap_or_else(|| source.clone());
             let target = if target.starts_with('/') {

@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 
 use crate::error::{ComposeError, Result};
-use crate::project::Project;
 use crate::service::{ContainerRef, Service};
 
 /// As many as a whole cluster has. More are refused.
@@ -26,41 +25,39 @@ pub(crate) fn check_count(services: &BTreeMap<String, Service>) -> std::result::
     Ok(())
 }
 
-impl Project {
-    /// Checks the size of the requests for all plain containers, without building them.
-    pub(crate) fn check_planned_size(&self) -> Result<()> {
-        let mut bytes = 0_u64;
-        for service in self.services.values() {
-            let replicas = u64::from(service.scale.max(1));
-            bytes = bytes.saturating_add(self.request_bytes(service).saturating_mul(replicas));
-            if bytes > MAX_PLANNED_BYTES {
-                return Err(ComposeError::usage(format!(
-                    "service {}: with its replicas, the project exceeds the limit of {} MiB for the settings of all \
-                     containers",
-                    service.name,
-                    MAX_PLANNED_BYTES >> 20
-                )));
-            }
+/// Checks the size of the requests for all plain containers, without building them.
+pub(crate) fn check_planned_size(services: &BTreeMap<String, Service>) -> Result<()> {
+    let mut bytes = 0_u64;
+    for service in services.values() {
+        let replicas = u64::from(service.scale.max(1));
+        bytes = bytes.saturating_add(request_bytes(service, services).saturating_mul(replicas));
+        if bytes > MAX_PLANNED_BYTES {
+            return Err(ComposeError::usage(format!(
+                "service {}: with its replicas, the project exceeds the limit of {} MiB for the settings of all \
+                 containers",
+                service.name,
+                MAX_PLANNED_BYTES >> 20
+            )));
         }
-        Ok(())
     }
+    Ok(())
+}
 
-    fn request_bytes(&self, service: &Service) -> u64 {
-        let Service {
-            config,
-            host,
-            uploads,
-            networks,
-            hooks,
-            ..
-        } = service;
-        let settings = serde_json::to_vec(&(config, host, uploads, networks, hooks.label()));
+fn request_bytes(service: &Service, services: &BTreeMap<String, Service>) -> u64 {
+    let Service {
+        config,
+        host,
+        uploads,
+        networks,
+        hooks,
+        ..
+    } = service;
+    let settings = serde_json::to_vec(&(config, host, uploads, networks, hooks.label()));
 
-        let containers_of = |other: &ContainerRef| match other {
-            ContainerRef::Service(name) => self.services.get(name).map_or(1, |other| u64::from(other.scale.max(1))),
-            ContainerRef::Container(_) => 1,
-        };
-        let links: u64 = service.shares.links.iter().map(|(other, _)| containers_of(other)).sum();
-        settings.unwrap_or_default().len() as u64 + links * networks.len().max(1) as u64 * LINK_BYTES
-    }
+    let containers_of = |other: &ContainerRef| match other {
+        ContainerRef::Service(name) => services.get(name).map_or(1, |other| u64::from(other.scale.max(1))),
+        ContainerRef::Container(_) => 1,
+    };
+    let links: u64 = service.shares.links.iter().map(|(other, _)| containers_of(other)).sum();
+    settings.unwrap_or_default().len() as u64 + links * networks.len().max(1) as u64 * LINK_BYTES
 }

@@ -282,10 +282,11 @@ fn parse_duration_seconds(text: &str) -> Option<u64> {
 }
 
 fn parse_mounts(fields: &mut Fields<'_>, context: &ServiceParseContext<'_>) -> Result<Mounts> {
+    let ServiceParseContext { warnings, budget, .. } = context;
     let mut mounts = Mounts::default();
-    mounts.parse_volumes(fields, context.volumes, context.warnings)?;
-    mounts.parse_configs_or_secrets(fields, "configs", "/", context.configs, context)?;
-    mounts.parse_configs_or_secrets(fields, "secrets", "/run/secrets/", context.secrets, context)?;
+    mounts.parse_volumes(fields, context.volumes, warnings)?;
+    mounts.parse_configs_or_secrets(fields, "configs", "/", context.configs, warnings, budget)?;
+    mounts.parse_configs_or_secrets(fields, "secrets", "/run/secrets/", context.secrets, warnings, budget)?;
     Ok(mounts)
 }
 

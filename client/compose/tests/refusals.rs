@@ -58,50 +58,52 @@ fn numbered(item: &str, count: usize, separator: &str) -> String {
     Vec::from_iter((0..count).map(|number| item.replace('#', &number.to_string()))).join(separator)
 }
 
+/// Keys of a service, and a part of their error.
+const MISTAKES_IN_A_SERVICE: &[(&str, &str)] = &[
+    ("volume: ['/a:/a']", "web.volume: unknown key: did you mean volumes?"),
+    ("Restart: always", "web.Restart: unknown key: did you mean restart?"),
+    ("zzz: null", "web.zzz: unknown key: check its indentation"),
+    ("profiles: [off], prots: [80]", "did you mean ports?"),
+    ("build: {contxt: .}", "build.contxt: unknown key: did you mean context?"),
+    ("ports: [{target: 80, hostip: 127.0.0.1}]", "did you mean host_ip?"),
+    (
+        "volumes: [{type: bind, source: /a, target: /a, readonly: true}]",
+        "did you mean read_only?",
+    ),
+    (
+        "ulimits: {nofile: {soft: 1, hrad: 2}}",
+        "nofile.hrad: unknown key: did you mean hard?",
+    ),
+    ("networks: {default: {alias: [a]}}", "did you mean aliases?"),
+    ("deploy: {update_config: {oder: stop-first}}", "did you mean order?"),
+    ("deploy: {placement: {constraint: []}}", "did you mean constraints?"),
+    ("develop: {watch: [{path: ., acton: sync}]}", "did you mean action?"),
+    (
+        "labels: [berth.singel=true]",
+        "web.labels: unknown label berth.singel: did you mean berth.single?",
+    ),
+    (
+        "deploy: {labels: {berth.https.user: a}}",
+        "did you mean berth.https.users?",
+    ),
+    ("build: {labels: {berth.chek.tcp: 80}}", "did you mean berth.check.tcp?"),
+    (
+        "volumes: [{type: bind, source: /a, target: /a, volume: {subpath: b}}]",
+        "would not limit a bind",
+    ),
+    ("umask: 0077", "web.umask: not supported"),
+    (
+        "networks: {default: {use_service_name_alias: false}}",
+        "use_service_name_alias: not supported",
+    ),
+    ("volumes: ['/a:/a:readonly']", "\"readonly\" would not limit the access"),
+    ("volumes: ['/a:/a:z,RO']", "\"RO\" would not limit the access"),
+    ("volumes: ['/a:/a:z:ro']", "\"ro\" would not limit the access"),
+    ("volumes: ['/a:/a:ro,noexec']", "\"noexec\" would not limit the access"),
+];
+
 #[test]
 fn a_setting_that_nothing_obeys_is_an_error_or_for_down_a_warning() {
-    let in_service = [
-        ("volume: ['/a:/a']", "web.volume: unknown key: did you mean volumes?"),
-        ("Restart: always", "web.Restart: unknown key: did you mean restart?"),
-        ("zzz: null", "web.zzz: unknown key: check its indentation"),
-        ("profiles: [off], prots: [80]", "did you mean ports?"),
-        ("build: {contxt: .}", "build.contxt: unknown key: did you mean context?"),
-        ("ports: [{target: 80, hostip: 127.0.0.1}]", "did you mean host_ip?"),
-        (
-            "volumes: [{type: bind, source: /a, target: /a, readonly: true}]",
-            "did you mean read_only?",
-        ),
-        (
-            "ulimits: {nofile: {soft: 1, hrad: 2}}",
-            "nofile.hrad: unknown key: did you mean hard?",
-        ),
-        ("networks: {default: {alias: [a]}}", "did you mean aliases?"),
-        ("deploy: {update_config: {oder: stop-first}}", "did you mean order?"),
-        ("deploy: {placement: {constraint: []}}", "did you mean constraints?"),
-        ("develop: {watch: [{path: ., acton: sync}]}", "did you mean action?"),
-        (
-            "labels: [berth.singel=true]",
-            "web.labels: unknown label berth.singel: did you mean berth.single?",
-        ),
-        (
-            "deploy: {labels: {berth.https.user: a}}",
-            "did you mean berth.https.users?",
-        ),
-        ("build: {labels: {berth.chek.tcp: 80}}", "did you mean berth.check.tcp?"),
-        (
-            "volumes: [{type: bind, source: /a, target: /a, volume: {subpath: b}}]",
-            "would not limit a bind",
-        ),
-        ("umask: 0077", "web.umask: not supported"),
-        (
-            "networks: {default: {use_service_name_alias: false}}",
-            "use_service_name_alias: not supported",
-        ),
-        ("volumes: ['/a:/a:readonly']", "\"readonly\" would not limit the access"),
-        ("volumes: ['/a:/a:z,RO']", "\"RO\" would not limit the access"),
-        ("volumes: ['/a:/a:z:ro']", "\"ro\" would not limit the access"),
-        ("volumes: ['/a:/a:ro,noexec']", "\"noexec\" would not limit the access"),
-    ];
     let other_file = "services: {db: {image: db, tyy: true}}";
     let elsewhere = [
         (
@@ -135,8 +137,10 @@ fn a_setting_that_nothing_obeys_is_an_error_or_for_down_a_warning() {
         ),
     ];
 
-    let in_service = in_service.map(|(keys, expected)| (web(keys, ""), expected));
-    for (files, expected) in in_service.into_iter().chain(elsewhere) {
+    let in_service = MISTAKES_IN_A_SERVICE
+        .iter()
+        .map(|(keys, expected)| (web(keys, ""), *expected));
+    for (files, expected) in in_service.chain(elsewhere) {
         let error = files.load(false).err().unwrap_or_default();
         assert!(error.contains(expected), "{expected}: {error}");
 
@@ -173,122 +177,84 @@ fn known_keys_without_an_effect_and_extensions_are_harmless() {
     }
 }
 
+/// 99 services with these keys.
+fn services(keys: &str) -> String {
+    let service = format!("s#: {{image: a, {keys}}}");
+    format!("services: {{{}}}\n", numbered(&service, 99, ","))
+}
+
+#[track_caller]
+fn assert_exceeds(files: &Files, limit: &str) {
+    let error = files.error_of_up(&UpOptions::default());
+    assert!(error.contains(&format!("limit of {limit}")), "{error:.200}");
+}
+
 #[test]
-fn small_files_do_not_expand_without_end() {
-    let (values, text, ports) = (
-        "limit of 200000 values",
-        "limit of 32 MiB of text",
-        "limit of 150000 ports",
-    );
-    let long = "x".repeat(1 << 20);
-    let large_variable = format!("A={long}");
-    let services = |keys: &str| {
-        format!(
-            "services: {{{}}}\n",
-            numbered(&format!("s#: {{image: a, {keys}}}"), 99, ",")
-        )
-    };
+fn text_does_not_expand_without_end() {
+    let (long, limit) = ("x".repeat(1 << 20), "32 MiB of text");
+    let doubling = format!("A=x\n{}", "A=$A$A\n".repeat(60));
+    assert_exceeds(&web("", "").with(".env", doubling), limit);
+
+    for keys in [
+        "user: $A",
+        "environment: [A]",
+        "build: {args: [A]}",
+        "env_file: .env",
+        "label_file: .env",
+    ] {
+        assert_exceeds(&compose(services(keys)).with(".env", format!("A={long}")), limit);
+    }
+    let content = format!("configs: {{c: {{content: {long}}}}}");
+    assert_exceeds(&compose(services("configs: [c]") + &content), limit);
+
+    let open_braces = format!("x-a: {}", "${A:-{}".repeat(99_999));
+    let aliases = format!("x-a: &a {long}\nx-b: [{}]", "*a,".repeat(99));
+    let nested_anchors = format!("x-a: {}{long}{}", numbered("&a# [", 90, ""), "]".repeat(90));
+    for rest in [open_braces, aliases, nested_anchors] {
+        assert_exceeds(&web("", &rest), limit);
+    }
+
+    let hosts = format!("extra_hosts: {{{long:.999}: [{}]}}", "a,".repeat(40_000));
+    assert_exceeds(&web(&hosts, ""), limit);
+
+    for rest in ["? x-LONG\n: a", "name: LONG", "volumes: {a: {name: LONG}}"] {
+        assert_exceeds(&web("", &rest.replace("LONG", &long)), "1024 bytes");
+    }
+}
+
+#[test]
+fn merges_extends_and_include_do_not_expand_without_end() {
     let many_keys = numbered("k#: v", 5_000, ",");
+    let merges = format!("x-a: &a {{{many_keys}}}\n{}", services("labels: {<<: *a}"));
+    assert_exceeds(&compose(merges), "200000 values");
+
+    let base = format!("services: {{base: {{environment: {{{many_keys}}}}}}}");
+    let extending = compose(services("extends: {file: b, service: base}"));
+    assert_exceeds(&extending.with("b", base), "200000 values");
 
     let mut includes = compose("include: [f0]").with("f15", "services: {}");
     for level in 0..15 {
         includes = includes.with(&format!("f{level}"), format!("include: [f{0}, f{0}, f{0}]", level + 1));
     }
-    let nested_anchors = format!("x-a: {}{long}{}", numbered("&a# [", 90, ""), "]".repeat(90));
-    let extended = format!("services: {{base: {{environment: {{{many_keys}}}}}}}");
-    let content = format!("configs: {{c: {{content: {long}}}}}");
-    let linked = "services: {a: {image: a, scale: 2000}, b: {image: b, scale: 2000, links: [a]}}";
+    assert_exceeds(&includes, "10000 files");
+}
 
-    for (what, files, limit) in [
-        (
-            ".env",
-            web("", "").with(".env", format!("A=x\n{}", "A=$A$A\n".repeat(60))),
-            text,
-        ),
-        (
-            "variables",
-            web("", &format!("x-a: {}", "$A".repeat(99))).with(".env", &large_variable),
-            text,
-        ),
-        (
-            "bare names",
-            compose(services("environment: [A]")).with(".env", &large_variable),
-            text,
-        ),
-        (
-            "build arguments",
-            compose(services("build: {args: [A]}")).with(".env", &large_variable),
-            text,
-        ),
-        (
-            "env files",
-            compose(services("env_file: e")).with("e", &large_variable),
-            text,
-        ),
-        (
-            "label files",
-            compose(services("label_file: e")).with("e", &large_variable),
-            text,
-        ),
-        (
-            "open braces",
-            web("", &format!("x-a: {}", "${A:-{}".repeat(99_999))),
-            text,
-        ),
-        ("configs", compose(services("configs: [c]") + &content), text),
-        (
-            "aliases",
-            web("", &format!("x-a: &a {long}\nx-b: [{}]", "*a,".repeat(99))),
-            text,
-        ),
-        ("anchors", web("", &nested_anchors), text),
-        (
-            "merges",
-            compose(format!("x-a: &a {{{many_keys}}}\n{}", services("labels: {<<: *a}"))),
-            values,
-        ),
-        ("include", includes, "limit of 10000 files"),
-        (
-            "extends",
-            compose(services("extends: {file: b, service: base}")).with("b", extended),
-            values,
-        ),
-        ("long key", web("", &format!("? x-{long}\n: a")), "limit of 1024 bytes"),
-        ("long name", web("", &format!("name: {long}")), "limit of 1024 bytes"),
-        (
-            "long volume",
-            web("", &format!("volumes: {{a: {{name: {long}}}}}")),
-            "limit of 1024 bytes",
-        ),
-        (
-            "hosts",
-            web(&format!("extra_hosts: {{{long:.999}: [{}]}}", "a,".repeat(40_000)), ""),
-            text,
-        ),
-        ("ports", compose(services("ports: [1-65535]")), ports),
-        ("expose", compose(services("expose: [1-65535]")), ports),
-        ("scale", web("scale: 100000000", ""), "limit of 5000"),
-        (
-            "replicas",
-            compose(services("deploy: {replicas: 500}")),
-            "limit of 5000",
-        ),
-        (
-            "large replicas",
-            web("scale: 500, expose: [1-65535]", ""),
-            "limit of 32 MiB for the settings",
-        ),
-        ("links", compose(linked), "limit of 32 MiB for the settings"),
-    ] {
-        let error = files.error_of_up(&UpOptions::default());
-        assert!(error.contains(limit), "{what}: {error:.200}");
-    }
+#[test]
+fn ports_and_replicas_are_limited() {
+    assert_exceeds(&compose(services("ports: [1-65535]")), "150000 ports");
+    assert_exceeds(&compose(services("expose: [1-65535]")), "150000 ports");
 
+    assert_exceeds(&web("scale: 100000000", ""), "5000");
+    assert_exceeds(&compose(services("deploy: {replicas: 500}")), "5000");
     let options = UpOptions {
         scale: BTreeMap::from([("web".to_owned(), u32::MAX)]),
         ..UpOptions::default()
     };
     assert!(web("", "").error_of_up(&options).contains("limit of 5000"));
+
+    let linked = "services: {a: {image: a, scale: 2000}, b: {image: b, scale: 2000, links: [a]}}";
+    assert_exceeds(&compose(linked), "32 MiB for the settings");
+    assert_exceeds(&web("scale: 500, expose: [1-65535]", ""), "32 MiB for the settings");
 }
 
 #[test]

@@ -46,7 +46,7 @@ impl Loader<'_> {
         let mut variables = BTreeMap::new();
         for file in files {
             let name = self.display_path(file);
-            let text = match self.budget.read(self.environment, file) {
+            let text = match self.budget.spend_file(self.environment.read(file)) {
                 Ok(text) => text,
                 Err(error) if !is_required && error.kind() == io::ErrorKind::NotFound => continue,
                 // Skip an optional `.env` that is a directory, as it is in some projects.

@@ -109,7 +109,7 @@ impl Project {
         }
 
         let scaled = self.with_replica_counts(&options.scale)?;
-        scaled.check_planned_size()?;
+        replicas::check_planned_size(&scaled.services)?;
         let selected = scaled.with_dependencies(&options.services, options.no_deps)?;
         let mut planner = UpPlanner::new(&scaled, existing, options);
         planner.plan_networks(&selected, CREATE_NETWORK)?;

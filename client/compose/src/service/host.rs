@@ -102,7 +102,7 @@ fn parse_security_options(fields: &mut Fields<'_>, context: &ServiceParseContext
         let profile_error = |why: String| location.error(format!("{path}: {value}: {why}"));
         let profile = context
             .budget
-            .read(context.environment, &context.directory.join(Path::new(value)));
+            .spend_file(context.environment.read(&context.directory.join(Path::new(value))));
         let profile = profile.map_err(|error| profile_error(error.to_string()))?;
         let profile: serde_json::Value =
             berth_wire::json::from_str(&profile).map_err(|error| profile_error(error.to_string()))?;

@@ -113,7 +113,7 @@ fn load_env_file(
         Some(other) => return Err(location.error(format!("{path}: not supported: the format {other:?}"))),
     };
 
-    match context.budget.read(context.environment, Path::new(&name)) {
+    match context.budget.spend_file(context.environment.read(Path::new(&name))) {
         Ok(text) if raw => {
             for (name, value) in dotenv::parse_raw(&text) {
                 if let Some(value) = value.or_else(|| variables(&name)) {
@@ -135,7 +135,7 @@ fn parse_labels(fields: &mut Fields<'_>, context: &ServiceParseContext<'_>) -> R
     let files_location = fields.location_of("label_file");
     let mut labels = BTreeMap::new();
     for (name, location) in fields.take_located_strings("label_file")? {
-        let text = context.budget.read(context.environment, Path::new(&name));
+        let text = context.budget.spend_file(context.environment.read(Path::new(&name)));
         let text = text.map_err(|error| location.error(format!("{path}: {name}: {error}")))?;
         dotenv::parse(
             &name.into(),
