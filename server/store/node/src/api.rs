@@ -17,6 +17,7 @@ use crate::config::{HostInfoHandler, LogLevelCallback, NodeConfig};
 use crate::handle::{AdmissionError, Handle};
 use crate::keys_render;
 use crate::member_health::Health;
+use crate::token_expiry::TokenExpiry;
 use berth_access::{LocalUsers, WebPages};
 use berth_replica::Role;
 use berth_tls::CertificateExpiry;
@@ -53,7 +54,7 @@ pub(crate) struct AppState {
     pub(crate) extensive_metrics: bool,
     pub(crate) enable_v2: bool,
     pub(crate) enable_grpc_gateway: bool,
-    pub(crate) token_expiry: crate::v3::TokenExpiry,
+    pub(crate) token_expiry: TokenExpiry,
     /// Whether the operator has chosen the client URLs of member lists.
     pub(crate) advertises_client_urls: bool,
     pub(crate) passwords: auth::Passwords,
@@ -117,7 +118,7 @@ impl AppState {
             extensive_metrics: config.extensive_metrics,
             enable_v2: config.enable_v2,
             enable_grpc_gateway: config.enable_grpc_gateway,
-            token_expiry: crate::v3::TokenExpiry::new(config.token_lifetime),
+            token_expiry: TokenExpiry::new(config.token_lifetime),
             advertises_client_urls: !config.advertise_client_urls.is_empty(),
             passwords: auth::Passwords::new(),
             backups: Arc::new(Semaphore::new(MAX_CONCURRENT_BACKUPS)),

@@ -4,6 +4,7 @@ use crate::budget::MemoryShares;
 use crate::error::BootstrapError;
 use crate::member_health::Health;
 use crate::tls::NodeTls;
+use crate::token_expiry::TokenLifetime;
 use berth_access::{LocalUsers, WebPages};
 use berth_dns_protocol::SrvDiscovery;
 use berth_wire::problems::ProblemList;
@@ -64,7 +65,7 @@ pub struct NodeConfig {
     /// Whether this member serves v3 as JSON too.
     pub enable_grpc_gateway: bool,
     /// How long this member accepts a v3 auth token.
-    pub token_lifetime: crate::TokenLifetime,
+    pub token_lifetime: TokenLifetime,
     /// Client resource limits.
     pub clients: ClientLimits,
     /// Retention policy for v3 history.
@@ -146,7 +147,7 @@ impl NodeConfig {
             extensive_metrics: false,
             enable_v2: true,
             enable_grpc_gateway: true,
-            token_lifetime: crate::TokenLifetime::Unlimited,
+            token_lifetime: TokenLifetime::Unlimited,
             clients: ClientLimits::default(),
             auto_compaction: AutoCompaction::Adaptive,
             tls: NodeTls::default(),

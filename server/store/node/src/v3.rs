@@ -32,5 +32,3 @@ mod users;
 mod watch;
 
 pub(crate) use compactor::run_auto_compaction;
-pub(crate) use token::TokenExpiry;
-pub use token::TokenLifetime;

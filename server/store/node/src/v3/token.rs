@@ -3,15 +3,11 @@
 //! Tokens are valid on every member and across restarts, until the password changes. If their lifetime is limited,
 //! they also have the time of the login. Exported snapshots and backups contain the hash but not the secret.
 
-mod expiry;
-
-pub(crate) use expiry::TokenExpiry;
-pub use expiry::TokenLifetime;
-
 use super::call::Call;
 use super::failure::RpcFailure;
 use crate::handle::Handle;
 use crate::published::PublishedState;
+use crate::token_expiry::TokenExpiry;
 use base64::Engine as _;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD as BASE64;
 use berth_etcd3::Error;
@@ -136,7 +132,8 @@ fn unix_seconds() -> u64 {
 
 #[cfg(test)]
 mod tests {
-    use super::{Signer, TokenExpiry, TokenKey, TokenLifetime};
+    use super::{Signer, TokenExpiry, TokenKey};
+    use crate::token_expiry::TokenLifetime;
     use berth_store::{NO_PASSWORD, Store, UserChange};
 
     #[test]

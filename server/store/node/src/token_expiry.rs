@@ -39,13 +39,13 @@ impl TokenExpiry {
     }
 
     /// Whether tokens need the time of their login.
-    pub(super) fn is_limited(&self) -> bool {
+    pub(crate) fn is_limited(&self) -> bool {
         self.lifetime != TokenLifetime::Unlimited
     }
 
     /// Whether a token with a valid signature is still good, which counts as a use. `issued` is `None` for one from a
     /// member without a limit.
-    pub(super) fn admit(&self, user: &str, issued: Option<u64>, now: u64) -> bool {
+    pub(crate) fn admit(&self, user: &str, issued: Option<u64>, now: u64) -> bool {
         match (self.lifetime, issued) {
             (TokenLifetime::Unlimited, _) => true,
             (TokenLifetime::Idle(_) | TokenLifetime::Fixed(_), None) => false,
