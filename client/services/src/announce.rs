@@ -199,7 +199,7 @@ fn container_keys(
 ) -> ContainerKeys {
     let self_registered = self_registered_keys(container, host_settings);
     let mut single_writer = layout_keys(container, |view| single_writer_keys(view, layouts, host_settings));
-    let private_attributes = private_attributes_key(container);
+    let private_attributes = private_attributes_key(container).filter(|_| host_settings.is_in_cluster);
     let container = std::slice::from_ref(container);
 
     let mut instances = if layouts.contains(&RegistryLayout::Plain) {
@@ -373,6 +373,7 @@ impl Announcer {
         let prefix = self.prefix.clone();
         let hostname = self.hostname.clone();
         let network = self.network.clone();
+        let is_in_cluster = self.fencing.is_some();
         let build_keys = move |container: &Registration| {
             let host_settings = HostSettings {
                 prefix: &prefix,
@@ -380,6 +381,7 @@ impl Announcer {
                 hostname: &hostname,
                 engine: "",
                 network: &network,
+                is_in_cluster,
             };
             let leases = true;
             container_keys(container, &layouts, host_settings, leases)
@@ -546,6 +548,7 @@ impl Announcer {
             hostname: &self.hostname,
             engine: &self.engine,
             network: &self.network,
+            is_in_cluster: self.fencing.is_some(),
         };
         let leases = self.known_keys.leases;
         let build_keys = |container: &Registration| container_keys(container, &self.layouts, host_settings, leases);

@@ -31,6 +31,8 @@ pub(super) struct HostSettings<'a> {
     pub(super) engine: &'a str,
     /// ID of the network namespace that contains the engine's bridges; empty if this process runs no container engine.
     pub(super) network: &'a str,
+    /// Only then do other hosts need the private attributes, and does the store keep them from local users.
+    pub(super) is_in_cluster: bool,
 }
 
 /// A key that only this engine writes.
@@ -233,6 +235,7 @@ mod tests {
         hostname: "host1",
         engine: "",
         network: "",
+        is_in_cluster: false,
     };
 
     fn test_container(ports: &[(u16, &str)], variables: &[(&str, &str)]) -> Registration {

@@ -7,12 +7,13 @@ use super::cache::{Services, SharedServiceCache, is_deletion};
 use crate::announce::PRIVATE_ATTRIBUTES_DIRECTORY;
 
 impl SharedServiceCache {
-    /// Resolves once a lookup could show some. That saves most hosts a watch, and a process without an engine a read
-    /// that the store may deny.
+    /// Resolves once a lookup could show some. That saves most hosts a watch, and a process without its own store a
+    /// read that the store may deny.
     pub(super) async fn private_attributes_are_needed(&self) {
         let mut updates = self.updates();
         let are_documented = |all: Option<&Services>| all.is_some_and(|all| all.instances.has_private_attributes);
-        let are_needed = || self.local_containers().is_some() && self.with_cached_services(are_documented);
+        let has_own_store = || self.local_containers().is_some_and(|local| !local.is_store_external);
+        let are_needed = || has_own_store() && self.with_cached_services(are_documented);
         while !are_needed() && updates.changed().await.is_ok() {}
     }
 

@@ -10,6 +10,7 @@ fn instance_document_for(container: &Registration, advertised: Option<&str>) -> 
         hostname: "h1",
         engine: "",
         network: "a:1",
+        is_in_cluster: false,
     };
     let documents = instance_documents(std::slice::from_ref(container), host_settings);
     let [document] = documents.as_slice() else {
@@ -77,6 +78,7 @@ fn task_is_registered_under_its_service_instead_of_its_name() {
         hostname: "h1",
         engine: "",
         network: "a:1",
+        is_in_cluster: false,
     };
     for (name, service, keys, documents) in [
         (

@@ -61,6 +61,7 @@ fn keys_never_escape_their_directory() {
         hostname: "host1",
         engine: "",
         network: "",
+        is_in_cluster: false,
     };
     for hostile in hostile_containers() {
         let hostile = [hostile];
@@ -101,6 +102,7 @@ fn traefik_keys_contain_no_string_delimiters() {
         hostname: "host1",
         engine: "",
         network: "",
+        is_in_cluster: false,
     };
     for hostile in hostile_containers() {
         for SingleWriterKey { key, value, .. } in
@@ -124,6 +126,7 @@ fn traefik_layout_writes_servers_and_rules() {
         hostname: "host1",
         engine: "",
         network: "",
+        is_in_cluster: false,
     };
     let keys = |web: &Registration| -> Vec<String> {
         let keys = single_writer_keys(std::slice::from_ref(web), &[RegistryLayout::Traefik], host_settings);

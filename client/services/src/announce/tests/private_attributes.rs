@@ -76,12 +76,14 @@ fn no_layout_stores_a_variable_where_local_users_read() {
     use RegistryLayout::{Json, Plain, Registrator, Skydns, Traefik, V3};
     let layouts = [Plain, Json, Registrator, Skydns, Traefik, V3];
     let container = container_with_secrets();
-    let host_settings = HostSettings {
-        prefix: "/services",
-        ..HostSettings::default()
-    };
 
-    for (has_leases, expected) in [(true, &[PRIVATE_ATTRIBUTES_DIRECTORY][..]), (false, &[])] {
+    for (is_in_cluster, expected) in [(true, &[PRIVATE_ATTRIBUTES_DIRECTORY][..]), (false, &[])] {
+        let host_settings = HostSettings {
+            prefix: "/services",
+            is_in_cluster,
+            ..HostSettings::default()
+        };
+        let has_leases = true;
         let mut keys = container_keys(&container, &layouts, host_settings, has_leases).own;
         keys.extend(layouts::v3_keys(
             std::slice::from_ref(&container),
