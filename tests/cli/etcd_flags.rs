@@ -220,6 +220,28 @@ fn host_whitelist_is_enforced_and_metrics_have_own_listener() {
 }
 
 #[test]
+fn proxy_checks_the_host_for_a_member_that_cannot() {
+    let scratch = Scratch::new();
+    let store = Store::start_in(&berth(), &scratch.join("store"), &["--host-whitelist", "*"]);
+    let member = format!("http://{}", store.address());
+
+    for (flags, expected) in [
+        (&[][..], [421, 421]),
+        (&["--host-whitelist", "localhost,a.example"], [200, 421]),
+    ] {
+        let address = SocketAddr::from(([127, 0, 0, 1], free_port()));
+        let mut command = berth().command(&["proxy", "--listen-client", &address.to_string(), "--endpoints", &member]);
+        let _proxy = Process::start(command.args(flags), &scratch.join("log"));
+        until("the proxy", TIMEOUT, || {
+            (status_for_host_header(address, "localhost") == 200).then_some(())
+        });
+
+        let statuses = ["a.example", "b.example"].map(|host| status_for_host_header(address, host));
+        assert_eq!(statuses, expected, "{flags:?}");
+    }
+}
+
+#[test]
 fn store_command_supports_host_whitelist_and_metrics_listener() {
     let scratch = Scratch::new();
     let metrics = format!("127.0.0.1:{}", free_port());

@@ -235,7 +235,6 @@ pub(crate) fn from_etcd_flags(parsed: &ParsedFlags, data_dir: &Path) -> Result<P
     let args = ProxyArgs {
         listen_client,
         read_only: parsed.get("proxy") == Some("readonly"),
-        host_whitelist: store.host_whitelist.clone(),
         ..parsed.proxy_flags()?
     };
     let settings =

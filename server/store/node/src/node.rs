@@ -143,15 +143,9 @@ impl Node {
 
         let metrics = metrics_listeners.map(|listeners| clients::serve_metrics(listeners, tls.clients.as_ref(), &app));
         let peer_tls = tls.peers.filter(|_| config.tls.peer_listen);
-        let peers = (!peer_listeners.is_empty()).then(|| {
-            peers::serve(
-                peer_listeners,
-                peer_tls,
-                Arc::clone(&handle.cluster),
-                access,
-                config.local_users.clone(),
-            )
-        });
+        let (cluster, users) = (Arc::clone(&handle.cluster), config.local_users.clone());
+        let has_peer_port = !peer_listeners.is_empty();
+        let peers = has_peer_port.then(|| peers::serve(peer_listeners, peer_tls, cluster, access, users));
 
         // Probe before serving clients, who could otherwise read stale values.
         if is_restart {

@@ -50,7 +50,6 @@ pub(super) const MEMBER_FLAG_PREFIXES: &[&str] = &[
     "enable-v2",
     "force-new-cluster",
     "heartbeat-interval",
-    "host-whitelist",
     "initial-advertise-",
     "initial-cluster-",
     "listen-client-http-",
