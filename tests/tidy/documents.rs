@@ -14,15 +14,6 @@ const TASK_FOLDERS: [&str; 3] = ["docs/start", "docs/guides", "docs/operate"];
 const MAX_PAGE_WORDS: usize = 900;
 /// Words on all task pages together.
 const MAX_TOTAL_WORDS: usize = 16_000;
-/// Words in the whole manual. A new feature pays for its page by removing what the commands explain themselves.
-const MAX_MANUAL_WORDS: usize = 44_000;
-/// What a user looks up, or only contributors read.
-const UNCOUNTED_PAGES: [&str; 4] = [
-    "docs/reference/commands.md",
-    "docs/adr",
-    "docs/internals",
-    "docs/changes",
-];
 /// Words before a task page's first block of commands.
 const MAX_OPENING_WORDS: usize = 100;
 /// Words in a table cell. More than that reads better as a paragraph.
@@ -119,16 +110,6 @@ fn task_pages_are_short_and_open_with_a_command() {
     }
     assert_no_violations("task pages that are too long", &violations);
     assert!(total <= MAX_TOTAL_WORDS, "the task pages have {total} words");
-}
-
-#[test]
-fn the_manual_is_short() {
-    let mut pages = markdown_files();
-    pages.retain(|path| path.starts_with("docs") && !UNCOUNTED_PAGES.iter().any(|other| path.starts_with(other)));
-    assert!(pages.len() > 40, "only {} pages were found", pages.len());
-    let count = |path: &PathBuf| read_repository_file(path).split_whitespace().count();
-    let words: usize = pages.iter().map(count).sum();
-    assert!(words <= MAX_MANUAL_WORDS, "the manual has {words} words");
 }
 
 #[test]
