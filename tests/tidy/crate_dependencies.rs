@@ -257,6 +257,7 @@ const RESTRICTED_DEPENDENCIES: &[(&str, &[&str])] = &[
         "nix",
         &[
             "xtask",
+            "berth-access",
             "berth-exec",
             "berth-images",
             "berth-engine",
