@@ -7,16 +7,19 @@
 mod counts;
 mod interval;
 
+use std::net::SocketAddr;
 use std::time::Instant;
 
 use anyhow::{Context as _, ensure};
-use berth_harness::{Berth, Cluster, Scratch};
+use berth_harness::{Berth, Hosts};
 use futures_util::future::try_join_all;
+use nix::sys::signal::Signal;
 use tokio::runtime::{Builder, Runtime};
 
 use super::client::{Api, Client, Operation};
 use super::load::{self, CONNECTION_COUNT};
 use super::{APIS, KEY_COUNT};
+use crate::network::STORE;
 use crate::stats::{configured_rounds, exact_cpu_time, median, parse_env_var, print_table};
 use interval::Interval;
 
@@ -25,21 +28,52 @@ const ROUNDS: usize = 60;
 /// For each connection. A round then takes some tens of milliseconds.
 const ROUND_REQUESTS: u32 = 15;
 
-/// The loads, by their names on the command line. Reads come first, while no snapshot is being written.
-const WORKS: [(&str, Api, Operation); 4] = [
-    ("v2-get", Api::V2, Operation::Read),
-    ("v2-put", Api::V2, Operation::Write),
-    ("v3-range", Api::V3, Operation::Read),
-    ("v3-put", Api::V3, Operation::Write),
+/// One kind of request, sent again and again.
+#[derive(Clone, Copy)]
+struct Work {
+    /// As on the command line.
+    name: &'static str,
+    api: Api,
+    operation: Operation,
+    /// Whether each request gets a new connection, as with curl.
+    reconnects: bool,
+}
+
+impl Work {
+    const fn new(name: &'static str, api: Api, operation: Operation) -> Self {
+        Self {
+            name,
+            api,
+            operation,
+            reconnects: false,
+        }
+    }
+}
+
+/// Reads come first, while no snapshot is being written.
+const WORKS: [Work; 5] = [
+    Work::new("v2-get", Api::V2, Operation::Read),
+    Work {
+        reconnects: true,
+        ..Work::new("v2-connect", Api::V2, Operation::Read)
+    },
+    Work::new("v2-put", Api::V2, Operation::Write),
+    Work::new("v3-range", Api::V3, Operation::Read),
+    Work::new("v3-put", Api::V3, Operation::Write),
 ];
 
-/// One member of one build, with its keys and its clients.
-struct Side {
-    clients: Vec<Client>,
+/// The clients of one store, and how many keys that has.
+struct Clients {
+    connections: Vec<Client>,
     runtime: Runtime,
+    address: SocketAddr,
     keys: u32,
-    cluster: Cluster,
-    _scratch: Scratch,
+}
+
+/// A host of one build, whose port also tells its callers apart, and its clients.
+struct Side {
+    clients: Clients,
+    host: Hosts,
 }
 
 /// What one request has cost in one round, in microseconds.
@@ -57,57 +91,65 @@ struct Start {
     total_ratio: f64,
 }
 
-impl Side {
-    /// Returns with the member paused.
-    fn start(berth: &Berth, api: Api, keys: u32, connections: u32) -> anyhow::Result<Self> {
-        let scratch = Scratch::new();
-        let cluster = Cluster::start(berth, &scratch, 1, &[]);
-        cluster.wait_all_healthy();
-        load::fill(cluster.client(0), api, keys)?;
+impl Clients {
+    /// Fills the store, and connects to it.
+    fn start(address: SocketAddr, api: Api, keys: u32, count: u32) -> anyhow::Result<Self> {
+        load::fill(address, api, keys)?;
 
         let runtime = Builder::new_current_thread().enable_all().build()?;
-        let connecting = (0..connections).map(|_| Client::connect(cluster.client(0), api));
-        let clients = runtime.block_on(try_join_all(connecting))?;
-        let mut side = Self {
-            clients,
+        let connections = runtime.block_on(try_join_all((0..count).map(|_| Client::connect(address, api))))?;
+        let mut clients = Self {
+            connections,
             runtime,
+            address,
             keys,
-            cluster,
-            _scratch: scratch,
         };
 
         // The store soon closes a connection that has sent nothing.
-        side.send(Operation::Read, 1, 0)?;
-        side.cluster.pause(0);
-        Ok(side)
+        clients.send(Work::new("", api, Operation::Read), 1, 0)?;
+        Ok(clients)
     }
 
-    fn process(&self) -> u32 {
-        self.cluster.pids()[0]
-    }
-
-    /// Sends `count` requests on each connection. Sides with the same `seed` get the same keys.
-    fn send(&mut self, operation: Operation, count: u32, seed: u64) -> anyhow::Result<()> {
-        let (keys, mut seeds) = (self.keys, fastrand::Rng::with_seed(seed));
-        let senders = self.clients.iter_mut().map(|client| {
+    /// Sends `count` requests for each connection. Sides with the same `seed` get the same keys.
+    fn send(&mut self, work: Work, count: u32, seed: u64) -> anyhow::Result<()> {
+        let (address, keys, mut seeds) = (self.address, self.keys, fastrand::Rng::with_seed(seed));
+        let senders = self.connections.iter_mut().map(|client| {
             let (mut random, mut key) = (seeds.fork(), String::new());
             async move {
                 for _ in 0..count {
+                    if work.reconnects {
+                        *client = Client::connect_briefly(address, work.api).await?;
+                    }
                     load::name_key(&mut key, random.u32(..keys))?;
-                    client.send(operation, &key).await?;
+                    client.send(work.operation, &key).await?;
                 }
                 anyhow::Ok(())
             }
         });
         self.runtime.block_on(try_join_all(senders)).map(drop)
     }
+}
 
-    fn run_round(&mut self, operation: Operation, seed: u64) -> anyhow::Result<Cost> {
-        self.cluster.resume(0);
-        let (used, started) = (exact_cpu_time(self.process())?, Instant::now());
-        self.send(operation, ROUND_REQUESTS, seed)?;
-        let (elapsed, processor) = (started.elapsed(), exact_cpu_time(self.process())? - used);
-        self.cluster.pause(0);
+impl Side {
+    /// Returns with the host paused.
+    fn start(berth: &Berth, api: Api, keys: u32) -> anyhow::Result<Self> {
+        let mut host = Hosts::start(berth, 1);
+        let clients = host
+            .lan
+            .on_host(0, || Clients::start(STORE.into(), api, keys, CONNECTION_COUNT))?;
+        host.process(0).signal(Signal::SIGSTOP);
+        Ok(Self { clients, host })
+    }
+
+    fn run_round(&mut self, work: Work, seed: u64) -> anyhow::Result<Cost> {
+        let process = self.host.process(0).id();
+        self.host.process(0).signal(Signal::SIGCONT);
+        let (elapsed, processor) = self.host.lan.on_host(0, || {
+            let (used, started) = (exact_cpu_time(process)?, Instant::now());
+            self.clients.send(work, ROUND_REQUESTS, seed)?;
+            anyhow::Ok((started.elapsed(), exact_cpu_time(process)? - used))
+        })?;
+        self.host.process(0).signal(Signal::SIGSTOP);
 
         let requests = f64::from(ROUND_REQUESTS * CONNECTION_COUNT);
         Ok(Cost {
@@ -117,14 +159,21 @@ impl Side {
     }
 }
 
+impl Drop for Side {
+    fn drop(&mut self) {
+        // A paused host could not clean up.
+        self.host.process(0).signal(Signal::SIGCONT);
+    }
+}
+
 /// Runs the rounds of one start. The first only warms up.
-fn take_turns(sides: &mut [Side; 2], operation: Operation) -> anyhow::Result<Start> {
+fn take_turns(sides: &mut [Side; 2], work: Work) -> anyhow::Result<Start> {
     let mut pairs = Vec::new();
     for round in 0..=configured_rounds(ROUNDS) {
         let (first, seed) = (round % 2, fastrand::u64(..));
         let mut pair = [
-            sides[first].run_round(operation, seed)?,
-            sides[1 - first].run_round(operation, seed)?,
+            sides[first].run_round(work, seed)?,
+            sides[1 - first].run_round(work, seed)?,
         ];
         pair.rotate_left(first);
         pairs.extend((round > 0).then_some(pair));
@@ -164,7 +213,7 @@ pub(crate) fn report(arguments: &[&str]) -> anyhow::Result<()> {
     let builds = [Berth::new(crate::berth_program()?), older];
 
     let (tables, names): (Vec<&str>, Vec<&str>) = arguments.iter().partition(|one| ["times", "counts"].contains(one));
-    let known = WORKS.map(|(name, ..)| name);
+    let known = WORKS.map(|work| work.name);
     ensure!(
         names.iter().all(|name| known.contains(name)),
         "the loads are {}",
@@ -173,7 +222,7 @@ pub(crate) fn report(arguments: &[&str]) -> anyhow::Result<()> {
     let works = Vec::from_iter(
         WORKS
             .into_iter()
-            .filter(|(name, ..)| names.is_empty() || names.contains(name)),
+            .filter(|work| names.is_empty() || names.contains(&work.name)),
     );
 
     if tables != ["counts"] {
@@ -185,12 +234,12 @@ pub(crate) fn report(arguments: &[&str]) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn report_times(builds: &[Berth; 2], works: &[(&str, Api, Operation)]) -> anyhow::Result<()> {
+fn report_times(builds: &[Berth; 2], works: &[Work]) -> anyhow::Result<()> {
     let keys = parse_env_var("BERTH_BENCH_KEYS").unwrap_or(KEY_COUNT);
     let mut rows = Vec::new();
     for api in APIS {
-        let works = works.iter().filter(|work| work.1 == api);
-        let mut results = Vec::from_iter(works.map(|&(name, _, operation)| (name, operation, Vec::new())));
+        let works = works.iter().filter(|work| work.api == api);
+        let mut results = Vec::from_iter(works.map(|work| (*work, Vec::new())));
         if results.is_empty() {
             continue;
         }
@@ -198,16 +247,16 @@ fn report_times(builds: &[Berth; 2], works: &[(&str, Api, Operation)]) -> anyhow
         for start in 0..parse_env_var("BERTH_BENCH_STARTS").unwrap_or(STARTS) {
             let first = start % 2;
             let mut sides = [
-                Side::start(&builds[first], api, keys, CONNECTION_COUNT)?,
-                Side::start(&builds[1 - first], api, keys, CONNECTION_COUNT)?,
+                Side::start(&builds[first], api, keys)?,
+                Side::start(&builds[1 - first], api, keys)?,
             ];
             sides.rotate_left(first);
-            for (_, operation, starts) in &mut results {
-                starts.push(take_turns(&mut sides, *operation)?);
+            for (work, starts) in &mut results {
+                starts.push(take_turns(&mut sides, *work)?);
             }
         }
-        for (name, _, starts) in &results {
-            rows.push(format_row(name, starts)?);
+        for (work, starts) in &results {
+            rows.push(format_row(work.name, starts)?);
         }
     }
 

@@ -100,6 +100,13 @@ async fn open_socket(address: SocketAddr) -> std::io::Result<TcpStream> {
     Ok(socket)
 }
 
+/// Opens a socket that leaves nothing behind. Otherwise the closed connections would use up the ports.
+async fn open_brief_socket(address: SocketAddr) -> std::io::Result<TcpStream> {
+    let socket = open_socket(address).await?;
+    rustix::net::sockopt::set_socket_linger(&socket, Some(std::time::Duration::ZERO))?;
+    Ok(socket)
+}
+
 /// A connection to one API.
 pub(super) struct Client {
     socket: Box<dyn Socket>,
@@ -116,10 +123,13 @@ impl Client {
         Ok(Self::new(Box::new(open_socket(address).await?), api))
     }
 
+    /// Like `connect`, for one of very many connections.
+    pub(super) async fn connect_briefly(address: SocketAddr, api: Api) -> anyhow::Result<Self> {
+        Ok(Self::new(Box::new(open_brief_socket(address).await?), api))
+    }
+
     pub(super) async fn connect_over_tls(port: &TlsPort, api: Api) -> anyhow::Result<Self> {
-        let socket = open_socket(port.address).await?;
-        // Otherwise the closed connections would use up the ports.
-        rustix::net::sockopt::set_socket_linger(&socket, Some(std::time::Duration::ZERO))?;
+        let socket = open_brief_socket(port.address).await?;
         let socket = port
             .connector
             .connect(ServerName::from(port.address.ip()), socket)

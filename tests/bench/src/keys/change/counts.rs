@@ -9,10 +9,9 @@ use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Context as _, ensure};
-use berth_harness::{Berth, Scratch, run};
+use berth_harness::{Berth, Cluster, Scratch, run};
 
-use super::Side;
-use crate::keys::client::{Api, Operation};
+use super::{Clients, Work};
 use crate::keys::stores::TIMEOUT;
 use crate::stats::print_table;
 
@@ -26,15 +25,15 @@ const ALLOCATORS: [&str; 4] = ["malloc", "calloc", "realloc", "posix_memalign"];
 /// The instructions outside the kernel, the system calls and the allocations of all threads.
 type Counts = [f64; 3];
 
-pub(super) fn report(builds: &[Berth; 2], works: &[(&str, Api, Operation)]) -> anyhow::Result<()> {
+pub(super) fn report(builds: &[Berth; 2], works: &[Work]) -> anyhow::Result<()> {
     let mut rows = Vec::new();
-    for &(name, api, operation) in works {
-        let (ours, theirs) = (count(&builds[0], api, operation)?, count(&builds[1], api, operation)?);
+    for &work in works {
+        let (ours, theirs) = (count(&builds[0], work)?, count(&builds[1], work)?);
         let cells = ours.iter().zip(theirs).map(|(ours, theirs)| {
             let [ours, theirs] = [*ours, theirs].map(|total| total / f64::from(REQUESTS));
             format!("{ours:.1} / {theirs:.1} = {:.3}", ours / theirs)
         });
-        rows.push(std::iter::once(name.to_owned()).chain(cells).collect());
+        rows.push(std::iter::once(work.name.to_owned()).chain(cells).collect());
     }
     print_table(
         &["for each request", "instructions", "system calls", "allocations"],
@@ -43,11 +42,13 @@ pub(super) fn report(builds: &[Berth; 2], works: &[(&str, Api, Operation)]) -> a
     Ok(())
 }
 
-fn count(berth: &Berth, api: Api, operation: Operation) -> anyhow::Result<Counts> {
+fn count(berth: &Berth, work: Work) -> anyhow::Result<Counts> {
     let scratch = Scratch::new();
-    let mut side = Side::start(&under_callgrind(berth, scratch.path())?, api, KEYS, 1)?;
-    side.cluster.resume(0);
-    let process = format!("--pid={}", side.process());
+    let member = Cluster::start(&under_callgrind(berth, scratch.path())?, &scratch, 1, &[]);
+    member.wait_all_healthy();
+    let mut clients = Clients::start(member.client(0), work.api, KEYS, 1)?;
+
+    let process = format!("--pid={}", member.pids()[0]);
     let control = |command: &str| {
         let output = run(Command::new("vgdb").arg(&process).args(command.split(' ')), TIMEOUT);
         ensure!(output.code == 0, "vgdb {command}: {}", output.stderr);
@@ -55,9 +56,9 @@ fn count(berth: &Berth, api: Api, operation: Operation) -> anyhow::Result<Counts
     };
 
     control("instrumentation on")?;
-    side.send(operation, WARM_UP_REQUESTS, 0)?;
+    clients.send(work, WARM_UP_REQUESTS, 0)?;
     control("zero")?;
-    side.send(operation, REQUESTS, 1)?;
+    clients.send(work, REQUESTS, 1)?;
     control("dump")?;
     parse(&fs::read_to_string(scratch.join("profile.1"))?).context("callgrind's profile has no totals")
 }
