@@ -15,6 +15,7 @@ use crate::wal::record::{self, HEADER_BYTES, Kind, Record, RecordPosition};
 use crate::wal::replay::ReplayedLog;
 use crate::wal::segment::{self, SEGMENT_HEADER_BYTES};
 use crate::wal::spare::SpareSegment;
+use crate::wal::tail::SECTOR_BYTES;
 use raft::eraftpb::{Entry, HardState};
 use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
@@ -27,6 +28,9 @@ const HARD_STATE_BYTES: usize = HEADER_BYTES + 24;
 
 /// Every batch leaves space for its confirmation and for the seal, so that a full disk cannot prevent either.
 const TRAILER_BYTES: usize = HARD_STATE_BYTES + SEAL_RECORD_BYTES;
+
+/// The largest sector of common disks. Only a stop spends that much on a confirmation.
+const BLOCK_BYTES: usize = 4096;
 
 /// The last batch is confirmed after this long without a write. A client that awaits each response is faster.
 pub const CONFIRMATION_DELAY_MS: Millis = 50;
@@ -51,6 +55,8 @@ pub struct Journal<F: Files> {
     last: u64,
     /// Whether no record shows yet that the last batch was synced.
     needs_confirmation: bool,
+    /// The offset in the current segment after which only confirmations follow.
+    batch_end: usize,
     buffer: Vec<u8>,
 }
 
@@ -108,6 +114,7 @@ impl<F: Files> Journal<F> {
             dir: dir.to_path_buf(),
             segment_bytes,
             older,
+            batch_end: current.offset,
             current,
             hard_state: replay.hard_state.clone(),
             last: replay.last_index(),
@@ -226,10 +233,12 @@ impl<F: Files> Journal<F> {
         self.needs_confirmation = true;
         if self.current.is_empty() {
             let hard_state = Record::hard_state(&self.hard_state);
-            self.write_to_current(std::iter::once(&hard_state).chain(records))
+            self.write_to_current(std::iter::once(&hard_state).chain(records))?;
         } else {
-            self.write_to_current(records.iter())
+            self.write_to_current(records.iter())?;
         }
+        self.batch_end = self.current.offset;
+        Ok(())
     }
 
     fn write_to_current<'a>(&mut self, records: impl Iterator<Item = &'a Record>) -> Result<(), F::Error> {
@@ -288,7 +297,7 @@ impl<F: Files> Journal<F> {
     /// Confirms the last batch once that is due. `idle_ms` is the time since the last [`Journal::append`].
     pub fn confirm_if_idle(&mut self, idle_ms: Millis) -> Result<(), F::Error> {
         if idle_ms >= CONFIRMATION_SYNC_DELAY_MS {
-            self.confirm_last_batch()
+            self.confirm_durably(SECTOR_BYTES)
         } else if idle_ms >= CONFIRMATION_DELAY_MS {
             self.write_confirmation()
         } else {
@@ -296,9 +305,22 @@ impl<F: Files> Journal<F> {
         }
     }
 
-    /// Confirms the last batch durably, unless that is done already. Never waits for disk space.
+    /// Confirms the last batch for a clean stop. Never waits for disk space.
     pub fn confirm_last_batch(&mut self) -> Result<(), F::Error> {
+        self.confirm_durably(BLOCK_BYTES)
+    }
+
+    /// A disk that loses the `unit` of bytes in which the batch ends would lose a confirmation there too. So it is
+    /// repeated until one lies in the next unit, if the segment has one.
+    fn confirm_durably(&mut self, unit: usize) -> Result<(), F::Error> {
         self.write_confirmation()?;
+
+        let end = self.batch_end.next_multiple_of(unit) + HARD_STATE_BYTES;
+        let repeats = end.saturating_sub(self.current.offset).div_ceil(HARD_STATE_BYTES);
+        let fits = self.current.offset + repeats * HARD_STATE_BYTES + TRAILER_BYTES <= self.segment_bytes;
+        if repeats > 0 && fits && !self.current.is_empty() {
+            self.write_to_current(std::iter::repeat_n(&Record::hard_state(&self.hard_state), repeats))?;
+        }
         self.sync()
     }
 

@@ -132,6 +132,12 @@ impl<'a, F: Files> Reader<'a, F> {
             return self.keep_or_remove_spare(spare, path, &scan, bytes.len());
         }
 
+        // A segment is deleted only once a later one is in use. An operator's `truncate` leaves a short file.
+        let is_spare = !scan.used && bytes.len() as u64 >= self.segment_bytes;
+        if is_spare && number > 1 && self.older.is_empty() {
+            return Err(corruption_error(path, 0, "the segment before this one is missing").into());
+        }
+
         self.replay.apply(path, &bytes, &scan, needed_from)?;
         self.next_number = number + 1;
         let max_index = scan.records.iter().map(|record| record.index).max().unwrap_or(0);

@@ -9,7 +9,7 @@ use crate::wal::segment::is_all_zeros;
 use std::ops::Range;
 
 /// The smallest unit that a disk writes on its own. Every larger one consists of whole such sectors.
-const SECTOR_BYTES: usize = 512;
+pub(super) const SECTOR_BYTES: usize = 512;
 
 /// What follows the last complete batch of a segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -26,9 +26,13 @@ struct TestLog {
 
 impl TestLog {
     fn new(seed: u64) -> TestLog {
+        TestLog::with_segments_of(SEGMENT_BYTES, seed)
+    }
+
+    fn with_segments_of(segment_bytes: u64, seed: u64) -> TestLog {
         let tears_between = seed.is_multiple_of(2);
         let mut log = TestLog {
-            disk: Disk::new(SEGMENT_BYTES, Prng::new(seed, "salts"), None, tears_between),
+            disk: Disk::new(segment_bytes, Prng::new(seed, "salts"), None, tears_between),
             prng: Prng::new(seed, "log"),
             acknowledged: Vec::new(),
         };
@@ -94,8 +98,14 @@ impl TestLog {
 
     /// Starts on the last segment with one byte changed, and returns the entries, or `None` if it is refused.
     fn start_with_damage(&mut self, offset: usize, bits: u8) -> Option<Vec<Entry>> {
+        self.start_after(|bytes| bytes[offset] ^= bits)
+    }
+
+    fn start_after(&mut self, damage: impl FnOnce(&mut [u8])) -> Option<Vec<Entry>> {
         let (path, intact) = self.last_segment();
-        self.disk.files.0.borrow_mut().flip_bits(&path, offset, bits);
+        let mut damaged = intact.clone();
+        damage(&mut damaged);
+        self.disk.files.0.borrow_mut().overwrite_file(&path, damaged);
         let outcome = self.disk.recover_from_files();
         self.disk.files.0.borrow_mut().overwrite_file(&path, intact);
 
@@ -156,6 +166,37 @@ fn no_damaged_byte_of_an_idle_log_loses_a_write() {
 }
 
 #[test]
+fn no_lost_sector_of_an_idle_log_loses_a_write() {
+    const LARGE_SEGMENT_BYTES: usize = 16_384;
+    type Ending = fn(&mut TestLog);
+    let endings: [(&str, usize, Ending); 2] = [
+        ("a long pause", 512, |log| {
+            log.stay_idle(CONFIRMATION_SYNC_DELAY_MS).unwrap();
+        }),
+        ("a clean stop", 4_096, |log| {
+            let running = log.disk.running.as_mut().unwrap();
+            running.journal.confirm_last_batch().unwrap();
+        }),
+    ];
+
+    for (case, sector_bytes, end) in endings {
+        for seed in 0..200 {
+            let mut log = TestLog::with_segments_of(LARGE_SEGMENT_BYTES as u64, seed);
+            (0..=seed % 6).for_each(|_| log.write_random_batch().unwrap());
+            end(&mut log);
+            log.crash(CrashMode::LoseAll);
+
+            for start in (0..LARGE_SEGMENT_BYTES).step_by(sector_bytes) {
+                let sector = start.max(SEGMENT_HEADER_BYTES)..start + sector_bytes;
+                let served = log.start_after(|bytes| bytes[sector].fill(0));
+                let is_safe = served.is_none_or(|entries| entries == log.acknowledged);
+                assert!(is_safe, "{case}, seed {seed}, sector at {start}");
+            }
+        }
+    }
+}
+
+#[test]
 fn a_batch_is_confirmed_on_a_full_disk_wherever_it_ends() {
     for length in 1..1_000 {
         let mut log = TestLog::new(1);
@@ -180,7 +221,7 @@ fn a_batch_is_confirmed_on_a_full_disk_wherever_it_ends() {
 }
 
 #[test]
-fn only_a_pause_costs_a_record_and_only_one() {
+fn only_a_pause_costs_records_and_only_once() {
     let mut log = TestLog::new(1);
     log.write_random_batch().unwrap();
     let written = log.last_segment();
@@ -189,10 +230,11 @@ fn only_a_pause_costs_a_record_and_only_one() {
     assert_eq!(log.last_segment(), written);
 
     log.stay_idle(CONFIRMATION_DELAY_MS).unwrap();
-    let confirmed = log.last_segment();
-    assert_ne!(confirmed, written);
+    assert_ne!(log.last_segment(), written);
 
     log.stay_idle(CONFIRMATION_SYNC_DELAY_MS).unwrap();
+    let confirmed = log.last_segment();
+    log.stay_idle(2 * CONFIRMATION_SYNC_DELAY_MS).unwrap();
     assert_eq!(log.last_segment(), confirmed);
 }
 

@@ -225,6 +225,18 @@ fn open_fails_on_missing_files() {
 }
 
 #[test]
+fn a_spare_segment_alone_is_no_empty_log() {
+    let scratch = TempDataDir::new();
+    scratch.with_disk(|disk| {
+        persist(disk, entries(1..=1, 1));
+        wait_until("a spare segment", || scratch.segment_numbers() == [1, 2]);
+    });
+
+    fs::remove_file(scratch.segment_path(1)).unwrap();
+    assert!(matches!(scratch.try_open(), Err(DiskError::Corrupt { .. })));
+}
+
+#[test]
 fn corrupt_spare_segment_is_recreated() {
     let scratch = TempDataDir::new();
     scratch.with_disk(|disk| {
