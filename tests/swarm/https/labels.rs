@@ -310,6 +310,11 @@ fn a_password_follows_its_label_and_secret() {
     project.compose("down").ok();
     site.expect_closed();
     expect_eq(|| saved.exists(), false);
+
+    // Nothing names the secret now, so `up` does not create it.
+    let again = project.compose("up -d");
+    assert!(again.stderr.contains("keeps the passwords"), "{again:?}");
+    expect(["503"; 3]);
 }
 
 #[test]

@@ -67,6 +67,15 @@ impl Https {
     }
 }
 
+/// A route that had a password when its service gave it up.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct VacatedRoute {
+    /// The route, which no service has taken since.
+    pub route: Route,
+    /// Its [`Https::users`].
+    pub users: String,
+}
+
 /// The service that has a route.
 #[derive(Debug, Clone, Copy)]
 pub struct Owner<'a> {

@@ -294,6 +294,7 @@ pub fn roll_back_service(
 pub fn remove_service(state: &State, id: &ServiceId, now: i64) -> Result<Transaction, CommandError> {
     let service = next_generation(live_service(state, id)?, Change::Remove, now);
     let mut writes = super::binds::before_removal(state, &service);
+    password::record_vacated_routes(state, &service, &mut writes);
     writes.set(keys::service(id), &service);
 
     if let Some(stack) = service.compose_project()
@@ -491,6 +492,7 @@ fn write_service(state: &State, service: &Service, revision: &Revision) -> Resul
     if !state.services.revisions.contains_key(&service.current.revision) {
         writes.set(keys::revision(&service.current.revision), revision);
     }
+    password::record_vacated_routes(state, service, &mut writes);
     writes.set(keys::service(&service.id), service);
     Ok(guard::finish(state, &mut writes))
 }

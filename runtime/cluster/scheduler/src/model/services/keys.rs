@@ -14,6 +14,7 @@
 //! | `tasks/ID/order` | the target of a `rebalance` move | the host that received the request |
 //! | `binds/PROJECT` | hosts and paths of a Compose project's binds | the host that received the request |
 //! | `order/PROJECT` | the counter and stamps of its commands | the host that received the request |
+//! | `vacated-routes` | the passwords of routes without a service | whoever changes the service |
 //! | `secrets/ID` | a secret or config, without data | the host that received the request |
 //! | `secret-data/VERSION` | encrypted data; immutable | the host that received the request |
 //!
@@ -53,6 +54,11 @@ pub fn protection(project: &str) -> String {
 #[must_use]
 pub fn order_record(project: &str) -> String {
     document_key("order", project)
+}
+
+/// The key of the routes that had a password when their services gave them up.
+pub(crate) fn vacated_routes() -> String {
+    format!("{DIRECTORY}/vacated-routes")
 }
 
 /// The key of a revision.

@@ -12,6 +12,7 @@ use super::index::ServiceIndex;
 use super::order::OrderRecord;
 use super::protection::Protection;
 use super::releases::{History, ReleasedService};
+use crate::model::https::VacatedRoute;
 use crate::model::volumes::local_volumes;
 use crate::model::{CommandError, MoveOrder, State, Stored, insert_or_remove, parse_document};
 
@@ -44,6 +45,8 @@ pub struct ServiceState {
     pub protections: OrdMap<String, Stored<Protection>>,
     /// The counters and stamps of commands, by Compose project.
     pub order: OrdMap<String, Stored<OrderRecord>>,
+    /// The passwords that wait for the next service with their route, oldest first.
+    pub vacated_routes: Option<Stored<Vec<VacatedRoute>>>,
     /// Only [`State::apply`] keeps it current.
     pub(crate) index: ServiceIndex,
 }
@@ -165,6 +168,7 @@ impl ServiceState {
                 insert_or_remove(&mut self.protections, id.to_owned(), parse_document(value, index))
             }
             ("order", "") => insert_or_remove(&mut self.order, id.to_owned(), parse_document(value, index)),
+            ("vacated-routes", "") => self.vacated_routes = parse_document(value, index),
             ("secrets", "") => insert_or_remove(&mut self.secrets, id.to_owned(), parse_document(value, index)),
             ("secret-data", "") => insert_or_remove(&mut self.secret_data, id.to_owned(), parse_document(value, index)),
 

@@ -1,20 +1,23 @@
 //! Keeps a route's password until a label says `none`.
 //!
-//! A spec that would lose the password gets the service label back. So `inspect` shows it, and it outlasts a time
-//! without routes.
+//! A spec that would lose the password gets the service label back, so `inspect` shows it. While no service has the
+//! route, a record of its own holds the password.
 
 use berth_wire::docker::service::ServiceSpec;
 use berth_wire::https::USERS_LABEL;
 use berth_wire::ids::ServiceId;
-use berth_wire::labels::COMPOSE_PROJECT_LABEL;
 use berth_wire::message::Message;
 use berth_wire::verbatim::Verbatim;
 
 use crate::CommandError;
 use crate::causes::HttpsCause;
-use crate::model::State;
+use crate::model::https::{Route, VacatedRoute};
+use crate::model::{State, TransactionBuilder};
 use crate::services::parse::{ParsedSpec, Users, read};
-use crate::services::{Deployment, Service, Settings};
+use crate::services::{Service, Settings, keys};
+
+/// They are one document, which must fit into a value of the store. Beyond that, the oldest are forgotten.
+const MAX_VACATED_ROUTES: usize = 1_000;
 
 /// Returns the spec of a deploy, with the password that it inherits if it says nothing about one. `service` is the one
 /// that it updates, or else the new one.
@@ -24,10 +27,24 @@ pub(crate) fn keep_in_deploy(
     parsed: &ParsedSpec,
 ) -> Result<ParsedSpec, CommandError> {
     let mut parsed = parsed.clone();
-    if Users::of(&parsed.spec) == Users::Unset {
+    if let Some(value) = outranked_change(&service.current.spec, &parsed.spec)? {
+        set_label(&mut parsed.spec, &mut parsed.settings, &value)?;
+    } else if Users::of(&parsed.spec) == Users::Unset {
         keep(state, service, &mut parsed.spec, &mut parsed.settings)?;
     }
     Ok(parsed)
+}
+
+/// The new value of the container label, if an unchanged service label would outrank it. The user may never have
+/// written that one.
+fn outranked_change(old: &ServiceSpec, new: &ServiceSpec) -> Result<Option<String>, CommandError> {
+    let [old_label, new_label] = [old, new].map(|spec| spec.labels.get(USERS_LABEL));
+    let [before, after] = [old, new].map(|spec| spec.task_template.container_spec.labels.get(USERS_LABEL));
+    if new_label.is_none() || new_label != old_label || before == after {
+        return Ok(None);
+    }
+    let names_users = Users::of_container(new)? != Users::Unset;
+    Ok(after.filter(|_| names_users).cloned())
 }
 
 /// Gives an earlier spec of `service` the present password, unless it has its own. A rollback does not name the
@@ -51,56 +68,78 @@ fn keep(
     settings: &mut Settings,
 ) -> Result<(), CommandError> {
     let own = Users::of(&service.current.spec).secret();
-    let Some(secret) = own.or_else(|| of_predecessor(state, service, spec, settings)) else {
-        return Ok(());
-    };
+    match own.or_else(|| of_predecessor(state, service, settings)) {
+        Some(secret) => set_label(spec, settings, secret),
+        None => Ok(()),
+    }
+}
 
+fn set_label(spec: &mut Verbatim<ServiceSpec>, settings: &mut Settings, value: &str) -> Result<(), CommandError> {
     let mut json = spec.json();
-    json["Labels"][USERS_LABEL] = secret.into();
+    json["Labels"][USERS_LABEL] = value.into();
     *spec = read(json)?;
     if let Some(https) = &mut settings.https {
-        https.users = Some(secret.to_owned());
+        https.users = Users::of(spec).secret().map(str::to_owned);
     }
     Ok(())
 }
 
-/// The secret that protects a route which `service` takes over with this spec.
-fn of_predecessor<'a>(state: &'a State, service: &Service, spec: &ServiceSpec, settings: &Settings) -> Option<&'a str> {
-    let held = service
-        .current
-        .settings
-        .https
-        .as_ref()
-        .map_or(&[][..], |https| &https.routes);
-    let wanted = &settings.https.as_ref()?.routes;
-    let taken_over = Vec::from_iter(wanted.iter().filter(|route| !held.contains(route)));
-    let has_route = |other: &&Deployment| {
-        let mut routes = other.settings.https.iter().flat_map(|https| &https.routes);
-        routes.any(|route| taken_over.contains(&route))
-    };
-
-    let mut holders = Vec::from_iter(
-        state
-            .services
-            .live()
-            .map(|other| &other.value.current)
-            .filter(has_route),
-    );
-    // A deploy or rollback may have had to remove the holder first.
-    if holders.is_empty() && !state.services.all.contains_key(&service.id) {
-        holders.extend(last_released(state, spec).filter(has_route));
-    }
-    holders.into_iter().find_map(|holder| Users::of(&holder.spec).secret())
+fn routes_of(settings: &Settings) -> &[Route] {
+    settings.https.as_ref().map_or(&[], |https| &https.routes)
 }
 
-/// The deployments in the newest recorded release of the spec's project.
-fn last_released<'a>(state: &'a State, spec: &ServiceSpec) -> impl Iterator<Item = &'a Deployment> + use<'a> {
-    let project = spec.labels.get(COMPOSE_PROJECT_LABEL);
-    let history = project.and_then(|project| state.services.histories.get(project));
-    let release = history.and_then(|history| history.releases.iter().rfind(|release| !release.services.is_empty()));
+fn vacated_routes(state: &State) -> &[VacatedRoute] {
+    let record = state.services.vacated_routes.as_ref();
+    record.map_or(&[], |record| record.value.as_slice())
+}
 
-    let ids = release.into_iter().flat_map(|release| release.services.values());
-    ids.filter_map(|id| Some(&state.services.released.get(id)?.value.deployment))
+/// The secret that protects a route which `service` takes over with these settings.
+fn of_predecessor<'a>(state: &'a State, service: &Service, settings: &Settings) -> Option<&'a str> {
+    let held = routes_of(&service.current.settings);
+    let is_taken_over = |route: &Route| routes_of(settings).contains(route) && !held.contains(route);
+
+    let of_holder = state
+        .routed_services()
+        .filter(|(_, https)| https.routes.iter().any(is_taken_over))
+        .find_map(|(_, https)| https.users.as_deref());
+    let vacated = vacated_routes(state).iter().find(|entry| is_taken_over(&entry.route));
+    of_holder.or(vacated.map(|entry| entry.users.as_str()))
+}
+
+/// Records the password of each route that `next`, a service's next generation, gives up to no other service. Forgets
+/// those of the routes that it has.
+pub(crate) fn record_vacated_routes(state: &State, next: &Service, writes: &mut TransactionBuilder) {
+    let kept = if next.is_removed() {
+        &[]
+    } else {
+        routes_of(&next.current.settings)
+    };
+    let before = vacated_routes(state);
+    let mut after = Vec::from_iter(before.iter().filter(|entry| !kept.contains(&entry.route)).cloned());
+
+    let old = state.services.all.get(&next.id);
+    if let Some(https) = old.and_then(|old| old.current.settings.https.as_ref())
+        && let Some(users) = &https.users
+    {
+        let is_passed_on = |route: &Route| {
+            let mut services = state.routed_services();
+            services.any(|(other, https)| other.id != next.id && https.routes.contains(route))
+        };
+        for route in &https.routes {
+            if !kept.contains(route) && !is_passed_on(route) {
+                after.retain(|entry| entry.route != *route);
+                after.push(VacatedRoute {
+                    route: route.clone(),
+                    users: users.clone(),
+                });
+            }
+        }
+    }
+
+    let newest = &after[after.len().saturating_sub(MAX_VACATED_ROUTES)..];
+    if newest != before {
+        writes.set(keys::vacated_routes(), &newest);
+    }
 }
 
 /// The warning for a deploy of the `requested` spec that leaves the service's routes their password.

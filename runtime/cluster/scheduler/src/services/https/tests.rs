@@ -448,6 +448,10 @@ fn a_password_ends_only_when_a_deploy_says_none() {
         ("team,none", None),
         ("team,none,-", None),
         ("team,-,container=none", None),
+        ("container=team,-,resend+other", Some("other")),
+        ("container=team,-,resend+none,resend", None),
+        ("-,container=team,rollback,resend+other,resend", Some("other")),
+        ("team,resend+", Some("team")),
         ("-,team,rollback", Some("team")),
         ("-,team,failure", Some("team")),
         ("none,team,rollback,resend", Some("team")),
@@ -462,6 +466,11 @@ fn a_password_ends_only_when_a_deploy_says_none() {
                 let Some(old) = state.services.all.get(&id) else {
                     return create_service(state, &id, &with_users("web", step));
                 };
+                if let Some(users) = step.strip_prefix("resend+") {
+                    let mut spec = old.current.spec.json();
+                    spec["TaskTemplate"]["ContainerSpec"]["Labels"][USERS_LABEL] = users.into();
+                    return update_service(state, &id, old.generation, &deploy(&spec));
+                }
                 match step {
                     "rollback" => roll_back_service(state, &id, old.generation, None, 1),
                     "failure" => roll_back_service(state, &id, old.generation, Some(&"it exited".into()), 1),
@@ -489,4 +498,32 @@ fn a_kept_password_is_no_change_and_follows_its_route() {
 
     commit(&mut state, |state| create_service(state, &app, &with_users("app", "")));
     assert_eq!(state.users_secret_name(&state.services.all[&app]), Some("team"));
+}
+
+#[test]
+fn a_password_outlasts_a_time_without_a_service() {
+    for (steps, expected) in [
+        ("a:team a:remove b:-", Some("team")),
+        ("a:team b:off a:off b:-", Some("team")),
+        ("a:team a:remove b:- b:remove c:-", Some("team")),
+        ("a:team a:remove b:other b:remove c:-", Some("other")),
+        ("a:team a:remove b:none", None),
+        ("a:team a:remove b:none b:remove c:-", None),
+        ("a:team b:none a:remove b:remove c:-", None),
+        ("a:team a:none a:remove b:-", None),
+        ("a:- a:remove b:-", None),
+    ] {
+        let mut state = cluster_with_passwords();
+        let mut id = ServiceId::new("a");
+        for (name, step) in steps.split(' ').filter_map(|step| step.split_once(':')) {
+            id = ServiceId::new(name);
+            commit(&mut state, |state| match (step, state.services.all.get(&id)) {
+                ("remove", _) => remove_service(state, &id, 1),
+                (users, None) => create_service(state, &id, &with_users(name, users)),
+                (users, Some(old)) => update_service(state, &id, old.generation, &with_users(name, users)),
+            });
+        }
+
+        assert_eq!(state.users_secret_name(&state.services.all[&id]), expected, "{steps}");
+    }
 }

@@ -46,6 +46,12 @@ impl<'a> Users<'a> {
         users.unwrap_or(Self::Unset)
     }
 
+    /// Reads the container's label, even if a service label outranks it.
+    pub(crate) fn of_container(spec: &'a ServiceSpec) -> Result<Self, CommandError> {
+        let labels = &spec.task_template.container_spec.labels;
+        Self::parse(labels, labels)
+    }
+
     /// The error does not repeat the value, which may be the passwords themselves.
     fn parse(service: &'a Labels, container: &'a Labels) -> Result<Self, CommandError> {
         match find_label(service, container, USERS_LABEL) {
