@@ -171,8 +171,14 @@ fn native_commands_work_with_auth_enabled() {
 fn enabling_authentication_leaves_guests_only_what_they_were_granted() {
     let open_part = ["role add guest", "role grant guest --path /open/* --read"];
     let left_by_etcd = ["role add guest", "role grant guest --path /* --readwrite"];
+    let both = [open_part[0], open_part[1], left_by_etcd[1]];
 
-    for (earlier, readable) in [(&[][..], ""), (&open_part, "/open/k"), (&left_by_etcd, "")] {
+    for (earlier, readable) in [
+        (&[][..], ""),
+        (&open_part, "/open/k"),
+        (&left_by_etcd, ""),
+        (&both, "/open/k"),
+    ] {
         let scratch = Scratch::new();
         let store = Store::start(&berth(), &scratch);
         let line_for_store = |line: &str| format!("--endpoints {} {line}", store.url());

@@ -10,6 +10,9 @@ use crate::exit::{Failure, Outcome};
 use crate::password;
 use crate::terminal::{print, print_diagnostic, print_line, write_stderr};
 
+/// The pattern of all keys.
+const ALL_KEYS: &str = "/*";
+
 /// The role of clients without credentials.
 const GUEST: &str = "guest";
 
@@ -318,26 +321,32 @@ async fn restrict_guest(session: &StoreSession) -> Result<Option<String>, Failur
         }
         role => role.map_err(failed)?.permissions,
     };
-    if !is_etcds_default(&permissions.kv) {
-        return Ok(describe_guest_access(permissions.kv));
+
+    // The store creates the role with these, and it outlasts `auth disable`.
+    let all_keys = || Some(vec![ALL_KEYS.to_owned()]);
+    let KeyPermissions { mut read, mut write } = permissions.kv;
+    let has_all = |patterns: &Option<Vec<String>>| patterns.iter().flatten().any(|pattern| pattern == ALL_KEYS);
+    if !has_all(&read) || !has_all(&write) {
+        return Ok(describe_guest_access(KeyPermissions { read, write }));
     }
 
+    let kv = KeyPermissions {
+        read: all_keys(),
+        write: all_keys(),
+    };
     let change = RoleChange {
         role: GUEST.to_owned(),
         grant: None,
-        revoke: Some(permissions),
+        revoke: Some(Permissions { kv }),
     };
     client.change_role(&change).await.map_err(failed)?;
-    Ok(Some(
-        "the role guest let everybody read and write all v2 keys, and is empty now".to_owned(),
-    ))
-}
 
-/// Whether the role is as the store creates it. It outlasts `auth disable`.
-fn is_etcds_default(KeyPermissions { read, write }: &KeyPermissions) -> bool {
-    [read, write]
-        .iter()
-        .all(|patterns| patterns.iter().flatten().eq(["/*"]))
+    for patterns in [&mut read, &mut write].into_iter().flatten() {
+        patterns.retain(|pattern| pattern != ALL_KEYS);
+    }
+    let revoked = "the role guest no longer lets everybody read and write all v2 keys";
+    let remaining = describe_guest_access(KeyPermissions { read, write });
+    Ok(Some(remaining.unwrap_or_else(|| revoked.to_owned())))
 }
 
 /// The warning about what anonymous clients can do with these permissions; `None` if nothing.
