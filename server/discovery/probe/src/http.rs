@@ -264,7 +264,7 @@ mod tests {
             ..Options::default()
         };
         let request = Request::Http {
-            path: "/",
+            path: "/?token=secret",
             is_secure: false,
         };
         let (_still_open, outcome) = tokio::join!(server, probe_with(address, request, options));
