@@ -136,7 +136,7 @@ impl Mounts {
             match item.value {
                 Value::Text { text, .. } => {
                     if let Some(option) = ignored_limit(&text) {
-                        let why = "would not limit the access: the option that does is ro";
+                        let why = "would not limit the access, so remove it. Only ro does";
                         warnings.reject(&location, format!("{path}: {text:?}: {option:?} {why}"))?;
                     }
                     self.parse_short_syntax(&text, declared)

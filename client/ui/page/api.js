@@ -138,7 +138,7 @@ function parseError(status, text) {
   const isV3Denial = /^etcdserver: (permission denied|user name is empty)/.test(description);
   // The holder of a grant needs another role, not a password.
   if (status === 401 && parsed.cause?.startsWith('person ')) return new RequestError(parsed.cause, 403);
-  if (status === 401 && parsed.cause?.startsWith('local user ')) {
+  if (status === 401 && (parsed.cause ?? parsed.message)?.startsWith('local user ')) {
     return new RequestError(NEEDS_SUDO, 401, parsed.errorCode);
   }
   if (status === 401 || isV3Denial) return new RequestError('not permitted', 401, parsed.errorCode);

@@ -18,12 +18,15 @@ impl Initiator {
     pub fn of<'a>(header: impl Fn(&str) -> Option<&'a [u8]>) -> Self {
         let is_navigation = || header("sec-fetch-mode") == Some(b"navigate");
 
+        // A page cannot set the second header without a preflight, which lacks it.
+        let mut hosts = ["host", "x-forwarded-host"].into_iter().filter_map(&header);
+
         // The browser's own verdict also holds behind a proxy that replaces `Host`. But browsers send it only to
         // loopback and over TLS.
         match (header("sec-fetch-site"), header("origin")) {
             (Some(b"same-origin" | b"none"), _) | (None, None) => Self::Own,
             (Some(_), None) if is_navigation() => Self::Link,
-            (None, Some(origin)) if header("host").is_some_and(|host| is_origin_of(origin, host)) => Self::Own,
+            (None, Some(origin)) if hosts.any(|host| is_origin_of(origin, host)) => Self::Own,
             _ => Self::OtherSite,
         }
     }
@@ -57,6 +60,8 @@ mod tests {
             ("sec-fetch-site=same-site", OtherSite),
             ("origin=http://store:2380", OtherSite),
             ("origin=http://my-store:2379", OtherSite),
+            ("origin=http://proxy x-forwarded-host=proxy", Own),
+            ("origin=http://a x-forwarded-host=proxy", OtherSite),
             ("origin=null", OtherSite),
         ] {
             let pairs = headers.split(' ').chain(["host=store:2379"]);

@@ -12,7 +12,7 @@ use berth_linux::netlink::tcp_owner::{Connection, Owner, OwnerLookup};
 use berth_wire::access::LocalUser;
 use nix::unistd::{Gid, Uid, User, geteuid, getgrouplist};
 
-/// How long the answer of the user database counts, which may have come from a directory server.
+/// How long a group membership is cached, since reading it may ask a directory server.
 const MEMBERSHIP_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Tells a host's ordinary users from root, the daemon's user and the group of the engine's socket.
@@ -37,7 +37,7 @@ impl LocalUsers {
         })
     }
 
-    /// The caller on an accepted socket with these addresses. Nobody is looked up yet.
+    /// The caller on an accepted socket with these addresses. Its user is looked up on first need.
     ///
     /// # Errors
     /// Fails if `socket` is no socket.

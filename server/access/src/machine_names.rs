@@ -26,8 +26,8 @@ impl MachineNames {
     }
 }
 
-/// The host name, alone and in each domain that the resolver searches, and all names in `/etc/hosts`. Nobody else can
-/// change the address of those, whichever it is.
+/// The host name, alone and in each domain that the resolver searches, and all names in `/etc/hosts`. No other site
+/// can change the address of those, whichever it is.
 fn parse(host_name: &str, hosts: &str, resolv_conf: &str) -> BTreeSet<String> {
     let listed = hosts.lines().flat_map(|line| fields(line).skip(1)).map(str::to_owned);
 

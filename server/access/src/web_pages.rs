@@ -6,7 +6,7 @@ use berth_wire::web::Initiator;
 
 use crate::machine_names::MachineNames;
 
-/// Nobody can register a name in these top-level domains.
+/// The top-level domains in which no name can be registered.
 const RESERVED_DOMAINS: [&str; 3] = ["localhost", "internal", "berth"];
 
 /// How a connection has reached the port. That decides whether DNS rebinding could have led a browser there.
@@ -56,10 +56,10 @@ impl WebPageError {
     #[must_use]
     pub fn text(self) -> &'static str {
         match self {
-            Self::OtherSite => "the request origin is not allowed; add it to --cors\n",
+            Self::OtherSite => "the request origin is not allowed; add it to the members' --cors\n",
             Self::UnknownHost => {
-                "the requested host is not allowed; use https, or list all names in --host-whitelist, as in \
-                 NAME,localhost,127.0.0.1\n"
+                "the requested host is not allowed; use https, or list every name and address that clients use in \
+                 --host-whitelist, also localhost and 127.0.0.1\n"
             }
         }
     }

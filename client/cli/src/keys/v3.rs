@@ -51,7 +51,10 @@ pub(super) fn failure(error: V3Error) -> Failure {
         }
         V3Error::Status { message, .. } if message.ends_with("permission denied") => Failure::new(
             STORE_ERROR,
-            anyhow!("{message}: a user who may access only a prefix must name it in full, such as /app/"),
+            anyhow!(
+                "{message}: a user who may access only a prefix must name it in full, such as /app/. On a host, \
+                 projects' keys need sudo"
+            ),
         ),
         V3Error::Status { .. } => Failure::new(STORE_ERROR, error),
     }

@@ -381,6 +381,7 @@ pub fn is_removed_by_down(project: &Project, volume: &VolumeResource, options: &
     let label = |label: &str| volume.labels.as_ref().and_then(|labels| labels.get(label));
     // The cluster socket may list it as `HOST/NAME`.
     let name = volume.name.rsplit('/').next().unwrap_or_default();
+
     // A volume that no active service mounts may belong to an inactive profile.
     let is_active = |key: &String| {
         let mut users = project
@@ -397,6 +398,7 @@ pub fn is_removed_by_down(project: &Project, volume: &VolumeResource, options: &
             defined.create.name == name
                 || (defined.create.name.contains("{{") && label(names::VOLUME_LABEL) == Some(key))
         });
+
     // An orphaned service that stays keeps the volumes of its slots.
     let is_removed = |service: &String| {
         (project.services.contains_key(service) && !project.inactive_services.contains(service))

@@ -233,11 +233,12 @@ impl Client {
             ),
             Identity::Anonymous | Identity::Host | Identity::Certified(_) => match self.ordinary_user() {
                 Some(LocalUser { uid: Some(uid) }) => message!(
-                    "local user {uid}: cannot {what}: only root and the group of the engine's socket may, so use sudo"
+                    "local user {uid}: cannot {what}: only root and the users in the group of the engine's socket may, so \
+                     use sudo"
                 ),
                 Some(LocalUser { uid: None }) => message!(
                     "local user of an unknown ID: cannot {what}: its socket is closed, is bound to an interface or went \
-                     through a NAT, or the kernel lacks the module tcp_diag"
+                     through a NAT, or the kernel lacks the module tcp_diag. Connect directly, or load that module"
                 ),
                 None => message!("no role may {what}"),
             },

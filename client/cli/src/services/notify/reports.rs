@@ -63,7 +63,7 @@ pub(super) async fn watch(store: EtcdClient, sender: mpsc::Sender<Reports>) {
 
         let warning = match (&problems, &backups) {
             (Err(Absence::Denied), _) | (_, Err(Absence::Denied)) => {
-                Some("problems, routes and backups are not watched: that needs the role root, or a grant")
+                Some("problems, routes and backups are not watched: that needs sudo, the role root, or a grant")
             }
             (Err(Absence::NotServed), Ok(_)) => {
                 Some("failed jobs and other problems are not watched: the host is too old")

@@ -97,6 +97,7 @@ impl Gateway {
         if !self.web_pages.allows_host(arrival, host) {
             return text_response(StatusCode::MISDIRECTED_REQUEST, WebPageError::UnknownHost.text());
         }
+
         if request.uri().path() == STATUS_PATH {
             return self.status_response(request.method());
         }
@@ -106,10 +107,12 @@ impl Gateway {
         if request.method() == Method::CONNECT || !request.uri().path().starts_with('/') {
             return text_response(StatusCode::BAD_REQUEST, "");
         }
+
         if crate::http::is_grpc(&request) {
             let response = Box::pin(super::tunnel::relay_call(request, &self.members)).await;
             return response.map_or_else(|| bad_gateway(1), |response| response.map(Body::new));
         }
+
         let account = self.budget.open_account();
         tokio::select! {
             response = self.read_and_forward(request, client, &account) => response,

@@ -36,7 +36,7 @@ pub enum TlsError {
         given: &'static str,
     },
     /// A setting has no effect without another one.
-    #[error("{given}: it has no effect without {needed}")]
+    #[error("{given}: it has no effect without {needed}; add that, or drop this one")]
     RequiresFlag {
         /// The command-line flag that was given without another flag it depends on.
         given: &'static str,
