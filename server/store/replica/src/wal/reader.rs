@@ -1,8 +1,9 @@
 //! Opens the WAL: reads the segments in order and classifies them as sealed, current or preallocated.
 
-use crate::wal::error::corruption_error;
+use crate::wal::error::{WalError, corruption_error};
 use crate::wal::files::Files;
 use crate::wal::journal::{Journal, SealedSegment, Segment};
+use crate::wal::record::HEADER_BYTES;
 use crate::wal::replay::ReplayedLog;
 use crate::wal::segment::{self, MAX_SEGMENT_BYTES, SegmentScan};
 use crate::wal::spare::{self, SpareSegment, TEMP_SEGMENT_NAME};
@@ -46,7 +47,7 @@ pub fn open<F: Files>(
         ..
     } = reader;
 
-    // Without an unsealed segment, the log is new or its last segment is sealed, so start the next one.
+    // Without an unsealed segment, the log is new.
     let (current, next) = match current {
         Some(current) => (current, next),
         None => (
@@ -74,6 +75,8 @@ struct Reader<'a, F: Files> {
     replay: ReplayedLog,
     older: VecDeque<SealedSegment>,
     current: Option<Segment<F::File>>,
+    /// Where the newest sealed segment has its seal.
+    seal_offset: usize,
     spares: VecDeque<SpareSegment<F::File>>,
     next_number: u64,
 }
@@ -87,6 +90,7 @@ impl<'a, F: Files> Reader<'a, F> {
             replay: ReplayedLog::default(),
             older: VecDeque::new(),
             current: None,
+            seal_offset: 0,
             spares: VecDeque::new(),
             next_number: 1,
         }
@@ -107,6 +111,12 @@ impl<'a, F: Files> Reader<'a, F> {
         }
         if previous.is_none() && !fresh {
             return Err(corruption_error(self.dir, 0, "this member's log is missing").into());
+        }
+
+        // A segment is sealed only once the next one exists.
+        if let Some(last) = self.older.back().filter(|_| self.current.is_none()) {
+            let reason = "the segment after this one is missing";
+            return Err(corruption_error(&last.path, self.seal_offset, reason).into());
         }
         Ok(())
     }
@@ -132,12 +142,7 @@ impl<'a, F: Files> Reader<'a, F> {
             return self.keep_or_remove_spare(spare, path, &scan, bytes.len());
         }
 
-        // A segment is deleted only once a later one is in use. An operator's `truncate` leaves a short file.
-        let is_spare = !scan.used && bytes.len() as u64 >= self.segment_bytes;
-        if is_spare && number > 1 && self.older.is_empty() {
-            return Err(corruption_error(path, 0, "the segment before this one is missing").into());
-        }
-
+        self.check_nothing_is_missing(number, path, &scan, bytes.len() as u64)?;
         self.replay.apply(path, &bytes, &scan, needed_from)?;
         self.next_number = number + 1;
         let max_index = scan.records.iter().map(|record| record.index).max().unwrap_or(0);
@@ -145,6 +150,7 @@ impl<'a, F: Files> Reader<'a, F> {
         if scan.sealed {
             // After a process crash, the seal may exist only in the page cache.
             self.files.sync_data(&file, path)?;
+            self.seal_offset = scan.end - HEADER_BYTES;
             self.older.push_back(SealedSegment {
                 path: path.to_path_buf(),
                 max_index,
@@ -161,6 +167,31 @@ impl<'a, F: Files> Reader<'a, F> {
             synced: scan.end,
             max_index,
         });
+        Ok(())
+    }
+
+    /// Fails on a segment that shows a loss which no crash explains. `truncate` at the error's offset accepts the loss.
+    fn check_nothing_is_missing(
+        &self,
+        number: u64,
+        path: &Path,
+        scan: &SegmentScan<'_>,
+        length: u64,
+    ) -> Result<(), WalError> {
+        // A segment has its full length before its first write.
+        let is_short = length < self.segment_bytes;
+        if is_short && scan.tail == Tail::Torn {
+            return Err(corruption_error(path, scan.end, "the file was cut short"));
+        }
+
+        // A segment is deleted only once a later one is in use.
+        if !is_short && !scan.used && number > 1 && self.older.is_empty() {
+            return Err(corruption_error(
+                path,
+                scan.end,
+                "the segment before this one is missing",
+            ));
+        }
         Ok(())
     }
 

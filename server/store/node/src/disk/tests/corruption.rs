@@ -40,21 +40,34 @@ fn torn_final_write_is_discarded_at_any_offset() {
     for cut in ends[3]..ends[4] {
         let mut zeroed = intact.clone();
         zeroed[cut..].fill(0);
-        for bytes in [zeroed, intact[..cut].to_vec()] {
-            fs::write(scratch.segment_path(1), bytes).unwrap();
-            let OpenedDisk {
-                mut disk, recovered, ..
-            } = scratch.open();
-            // The last record survives only if the lost bytes were all zeros.
-            let harmless = intact[cut..ends[4]].iter().all(|byte| *byte == 0) && recovered.entries.len() == 5;
-            let kept = if harmless { 5 } else { 4 };
-            assert_eq!(recovered.entries, entries(1..=kept, 1), "cut at {cut}");
-            persist(&mut disk, entries(kept + 1..=kept + 1, 2));
-            drop(disk);
-            let expected = [entries(1..=kept, 1), entries(kept + 1..=kept + 1, 2)].concat();
-            assert_eq!(scratch.recover_state().entries, expected, "after a cut at {cut}");
-        }
+        fs::write(scratch.segment_path(1), zeroed).unwrap();
+        let OpenedDisk {
+            mut disk, recovered, ..
+        } = scratch.open();
+
+        // The last record survives only if the lost bytes were all zeros.
+        let harmless = intact[cut..ends[4]].iter().all(|byte| *byte == 0) && recovered.entries.len() == 5;
+        let kept = if harmless { 5 } else { 4 };
+        assert_eq!(recovered.entries, entries(1..=kept, 1), "cut at {cut}");
+        persist(&mut disk, entries(kept + 1..=kept + 1, 2));
+        drop(disk);
+        let expected = [entries(1..=kept, 1), entries(kept + 1..=kept + 1, 2)].concat();
+        assert_eq!(scratch.recover_state().entries, expected, "after a cut at {cut}");
     }
+}
+
+#[test]
+fn a_short_file_opens_only_if_it_ends_between_writes() {
+    let scratch = TempDataDir::new();
+    let ends = write_five_batches(&scratch);
+    let intact = fs::read(scratch.segment_path(1)).unwrap();
+    for cut in ends[2] + HEADER_BYTES..ends[3] {
+        fs::write(scratch.segment_path(1), &intact[..cut]).unwrap();
+        assert!(matches!(scratch.try_open(), Err(DiskError::Corrupt { .. })), "{cut}");
+    }
+
+    fs::write(scratch.segment_path(1), &intact[..ends[2]]).unwrap();
+    assert_eq!(scratch.recover_state().entries, entries(1..=3, 1));
 }
 
 #[test]
@@ -220,6 +233,11 @@ fn open_fails_on_missing_files() {
         fs::rename(&moved, &path).unwrap();
     }
     assert_eq!(scratch.recover_state().entries.len(), 300);
+
+    for number in scratch.segment_numbers().into_iter().skip(1) {
+        fs::remove_file(scratch.segment_path(number)).unwrap();
+    }
+    assert!(matches!(scratch.try_open(), Err(DiskError::Corrupt { .. })));
     fs::remove_dir_all(scratch.data_dir().join("log")).unwrap();
     assert!(matches!(scratch.try_open(), Err(DiskError::Corrupt { .. })));
 }
