@@ -312,9 +312,9 @@ fn a_password_follows_its_label_and_secret() {
     expect_eq(|| saved.exists(), false);
 
     // Nothing names the secret now, so `up` does not create it.
-    let again = project.compose("up -d");
-    assert!(again.stderr.contains("keeps the passwords"), "{again:?}");
-    expect(["503"; 3]);
+    project.compose("up -d").assert_fails("has had the passwords");
+    deploy("team", second);
+    expect(["401", "401", "200"]);
 }
 
 #[test]

@@ -45,6 +45,14 @@ causes! {
             "service {service_name} keeps the passwords in secret {secret}. To open its routes to everybody, set its \
              label berth.https.users to none"
         ),
+        PasswordUndecided { route: String, secret: String } => (
+            "route {route} has had the passwords in secret {secret}. Set the label berth.https.users to a secret, or \
+             to none to open the route to everybody"
+        ),
+        UsersOutranked { service_name: String } => (
+            "service {service_name} has the service label berth.https.users, which outranks the container label. \
+             Change the service label instead"
+        ),
         HostLacksPasswords { host_name: String } => (
             "host {host_name} does not respond, and lacks the current passwords. If its proxy still serves the \
              route, it admits the visitors that it did before: start Berth there, or remove the host"

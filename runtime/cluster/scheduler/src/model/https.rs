@@ -72,8 +72,8 @@ impl Https {
 pub struct VacatedRoute {
     /// The route, which no service has taken since.
     pub route: Route,
-    /// Its [`Https::users`].
-    pub users: String,
+    /// The secret's full name, which means the same in every project.
+    pub secret: String,
 }
 
 /// The service that has a route.
@@ -301,10 +301,10 @@ pub(crate) fn host_key(host: &HostId) -> String {
 }
 
 /// The names that the secret in a `label` may have, best first. In a stack, the label may omit the stack's.
-fn secret_names(label: Option<&String>, labels: &BTreeMap<String, String>) -> Vec<String> {
+fn secret_names(label: Option<&str>, labels: &BTreeMap<String, String>) -> Vec<String> {
     let in_stack = labels.get(STACK_LABEL).zip(label);
     let in_stack = in_stack.map(|(stack, name)| format!("{stack}_{name}"));
-    in_stack.into_iter().chain(label.cloned()).collect()
+    in_stack.into_iter().chain(label.map(str::to_owned)).collect()
 }
 
 impl Service {
@@ -312,7 +312,7 @@ impl Service {
     pub(crate) fn is_route_secret(&self, secret: &Secret) -> bool {
         let mut labels = (self.current.settings.https.iter()).flat_map(|https| [&https.certificate, &https.users]);
         secret.kind == SecretKind::Secret
-            && labels.any(|label| secret_names(label.as_ref(), &self.current.spec.labels).contains(&secret.name))
+            && labels.any(|label| secret_names(label.as_deref(), &self.current.spec.labels).contains(&secret.name))
     }
 }
 
@@ -379,14 +379,14 @@ impl State {
     /// The same for a spec with these service labels.
     #[must_use]
     pub fn secret_named_by(&self, https: &Https, labels: &BTreeMap<String, String>) -> Option<&Secret> {
-        self.find_secret(https.certificate.as_ref(), labels)
+        self.find_secret(https.certificate.as_deref(), labels)
     }
 
     /// The secret with the passwords of a service's routes. It may be missing although the service has the label.
     #[must_use]
     pub fn users_secret(&self, service: &Service) -> Option<&Secret> {
         let https = service.current.settings.https.as_ref()?;
-        self.find_secret(https.users.as_ref(), &service.current.spec.labels)
+        self.find_secret(https.users.as_deref(), &service.current.spec.labels)
     }
 
     /// The name of that secret, or the label if it is missing. `None` means that the routes are open.
@@ -396,7 +396,8 @@ impl State {
         Some(self.users_secret(service).map_or(label, |secret| &secret.name))
     }
 
-    fn find_secret(&self, label: Option<&String>, labels: &BTreeMap<String, String>) -> Option<&Secret> {
+    /// The secret that a label means in a spec with these service labels.
+    pub(crate) fn find_secret(&self, label: Option<&str>, labels: &BTreeMap<String, String>) -> Option<&Secret> {
         secret_names(label, labels).into_iter().find_map(|name| {
             let mut secrets = self.services.secrets.values().map(|secret| &*secret.value);
             secrets.find(|secret| secret.kind == SecretKind::Secret && secret.name == name)

@@ -101,13 +101,17 @@ pub fn update_service(
     version: u64,
     deploy: &Deploy,
 ) -> Result<Transaction, CommandError> {
+    let deploy = Deploy {
+        parsed: password::keep_in_deploy(state, service_at(state, id, version)?, &deploy.parsed)?,
+        ..deploy.clone()
+    };
     let starts_first = false;
-    update_with_order(state, id, version, deploy, starts_first)
+    update_with_order(state, id, version, &deploy, starts_first)
 }
 
 /// Builds the transaction that replaces the spec of the service whose generation is `version`, like [`update_service`].
 /// If `starts_first` is true, this update starts each new task before it stops the old one, whatever the spec's
-/// `UpdateConfig.Order` says.
+/// `UpdateConfig.Order` says. The spec must already have any password that it keeps.
 pub(crate) fn update_with_order(
     state: &State,
     id: &ServiceId,
@@ -116,7 +120,7 @@ pub(crate) fn update_with_order(
     starts_first: bool,
 ) -> Result<Transaction, CommandError> {
     let old = service_at(state, id, version)?;
-    let parsed = &password::keep_in_deploy(state, old, &deploy.parsed)?;
+    let parsed = &deploy.parsed;
     if !parsed.name.is_empty() && parsed.name != old.name {
         return Err(CommandError::unsupported("renaming services is not supported"));
     }

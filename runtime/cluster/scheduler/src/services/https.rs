@@ -3,7 +3,7 @@
 pub mod password;
 pub mod renewal;
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
 
 use std::collections::BTreeSet;
 use std::net::SocketAddrV4;

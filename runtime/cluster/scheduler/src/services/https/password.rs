@@ -21,30 +21,55 @@ const MAX_VACATED_ROUTES: usize = 1_000;
 
 /// Returns the spec of a deploy, with the password that it inherits if it says nothing about one. `service` is the one
 /// that it updates, or else the new one.
+///
+/// # Errors
+/// If a label would be ignored, or an inherited password would shut out visitors that it never applied to.
 pub(crate) fn keep_in_deploy(
     state: &State,
     service: &Service,
     parsed: &ParsedSpec,
 ) -> Result<ParsedSpec, CommandError> {
     let mut parsed = parsed.clone();
-    if let Some(value) = outranked_change(&service.current.spec, &parsed.spec)? {
-        set_label(&mut parsed.spec, &mut parsed.settings, &value)?;
-    } else if Users::of(&parsed.spec) == Users::Unset {
-        keep(state, service, &mut parsed.spec, &mut parsed.settings)?;
+    if names_users(service, &parsed.spec)? {
+        return Ok(parsed);
+    }
+
+    if let Some(own) = Users::of(&service.current.spec).secret() {
+        set_label(&mut parsed.spec, &mut parsed.settings, own)?;
+    } else if let Some((route, secret)) = of_predecessor(state, service, &parsed.settings) {
+        set_label(&mut parsed.spec, &mut parsed.settings, secret)?;
+
+        // A password applies to all routes of a service.
+        let held = routes_of(&service.current.settings);
+        let keeps_open_route = routes_of(&parsed.settings).iter().any(|route| held.contains(route));
+        if keeps_open_route || state.find_secret(Some(secret), &parsed.spec.labels).is_none() {
+            return Err(CommandError::conflict(HttpsCause::PasswordUndecided {
+                route: route.to_string(),
+                secret: secret.to_owned(),
+            }));
+        }
     }
     Ok(parsed)
 }
 
-/// The new value of the container label, if an unchanged service label would outrank it. The user may never have
-/// written that one.
-fn outranked_change(old: &ServiceSpec, new: &ServiceSpec) -> Result<Option<String>, CommandError> {
-    let [old_label, new_label] = [old, new].map(|spec| spec.labels.get(USERS_LABEL));
-    let [before, after] = [old, new].map(|spec| spec.task_template.container_spec.labels.get(USERS_LABEL));
-    if new_label.is_none() || new_label != old_label || before == after {
-        return Ok(None);
+/// Whether a deploy says who may visit. The service label outranks the container's, and Berth may have written it.
+fn names_users(service: &Service, new: &ServiceSpec) -> Result<bool, CommandError> {
+    let old = &service.current.spec;
+    let (users, of_container) = (Users::of(new), Users::of_container(new));
+    let is_container_changed = of_container != Users::of_container(old);
+
+    match new.labels.get(USERS_LABEL) {
+        // Deleting the service label may uncover a `none` from before the password.
+        None if users == Users::Everybody => Ok(is_container_changed || Users::of(old).secret().is_none()),
+        Some(label) if old.labels.get(USERS_LABEL) == Some(label) && is_container_changed => {
+            if of_container != Users::Unset && of_container != users {
+                let service_name = service.name.clone();
+                return Err(CommandError::conflict(HttpsCause::UsersOutranked { service_name }));
+            }
+            Ok(users != Users::Unset)
+        }
+        None | Some(_) => Ok(users != Users::Unset),
     }
-    let names_users = Users::of_container(new)? != Users::Unset;
-    Ok(after.filter(|_| names_users).cloned())
 }
 
 /// Gives an earlier spec of `service` the present password, unless it has its own. A rollback does not name the
@@ -58,28 +83,21 @@ pub(crate) fn keep_in_rollback(
     if Users::of(spec).secret().is_some() {
         return Ok(());
     }
-    keep(state, service, spec, settings)
-}
 
-fn keep(
-    state: &State,
-    service: &Service,
-    spec: &mut Verbatim<ServiceSpec>,
-    settings: &mut Settings,
-) -> Result<(), CommandError> {
     let own = Users::of(&service.current.spec).secret();
-    match own.or_else(|| of_predecessor(state, service, settings)) {
+    let inherited = || of_predecessor(state, service, settings).map(|(_, secret)| secret);
+    match own.or_else(inherited) {
         Some(secret) => set_label(spec, settings, secret),
         None => Ok(()),
     }
 }
 
-fn set_label(spec: &mut Verbatim<ServiceSpec>, settings: &mut Settings, value: &str) -> Result<(), CommandError> {
+fn set_label(spec: &mut Verbatim<ServiceSpec>, settings: &mut Settings, secret: &str) -> Result<(), CommandError> {
     let mut json = spec.json();
-    json["Labels"][USERS_LABEL] = value.into();
+    json["Labels"][USERS_LABEL] = secret.into();
     *spec = read(json)?;
     if let Some(https) = &mut settings.https {
-        https.users = Users::of(spec).secret().map(str::to_owned);
+        https.users = Some(secret.to_owned());
     }
     Ok(())
 }
@@ -93,17 +111,17 @@ fn vacated_routes(state: &State) -> &[VacatedRoute] {
     record.map_or(&[], |record| record.value.as_slice())
 }
 
-/// The secret that protects a route which `service` takes over with these settings.
-fn of_predecessor<'a>(state: &'a State, service: &Service, settings: &Settings) -> Option<&'a str> {
-    let held = routes_of(&service.current.settings);
-    let is_taken_over = |route: &Route| routes_of(settings).contains(route) && !held.contains(route);
+/// A protected route that `service` takes over with these settings, and its secret.
+fn of_predecessor<'a>(state: &'a State, service: &Service, settings: &Settings) -> Option<(&'a Route, &'a str)> {
+    let of_holders = state.routed_services().flat_map(|(_, https)| {
+        let routes = https.routes.iter();
+        routes.filter_map(|route| Some((route, https.users.as_deref()?)))
+    });
+    let vacated = vacated_routes(state).iter();
+    let mut protected = of_holders.chain(vacated.map(|entry| (&entry.route, entry.secret.as_str())));
 
-    let of_holder = state
-        .routed_services()
-        .filter(|(_, https)| https.routes.iter().any(is_taken_over))
-        .find_map(|(_, https)| https.users.as_deref());
-    let vacated = vacated_routes(state).iter().find(|entry| is_taken_over(&entry.route));
-    of_holder.or(vacated.map(|entry| entry.users.as_str()))
+    let held = routes_of(&service.current.settings);
+    protected.find(|(route, _)| routes_of(settings).contains(route) && !held.contains(route))
 }
 
 /// Records the password of each route that `next`, a service's next generation, gives up to no other service. Forgets
@@ -117,20 +135,19 @@ pub(crate) fn record_vacated_routes(state: &State, next: &Service, writes: &mut 
     let before = vacated_routes(state);
     let mut after = Vec::from_iter(before.iter().filter(|entry| !kept.contains(&entry.route)).cloned());
 
-    let old = state.services.all.get(&next.id);
-    if let Some(https) = old.and_then(|old| old.current.settings.https.as_ref())
-        && let Some(users) = &https.users
+    if let Some(old) = state.services.all.get(&next.id)
+        && let Some(secret) = state.users_secret_name(old)
     {
         let is_passed_on = |route: &Route| {
             let mut services = state.routed_services();
             services.any(|(other, https)| other.id != next.id && https.routes.contains(route))
         };
-        for route in &https.routes {
+        for route in routes_of(&old.current.settings) {
             if !kept.contains(route) && !is_passed_on(route) {
                 after.retain(|entry| entry.route != *route);
                 after.push(VacatedRoute {
                     route: route.clone(),
-                    users: users.clone(),
+                    secret: secret.to_owned(),
                 });
             }
         }
@@ -145,7 +162,7 @@ pub(crate) fn record_vacated_routes(state: &State, next: &Service, writes: &mut 
 /// The warning for a deploy of the `requested` spec that leaves the service's routes their password.
 #[must_use]
 pub fn deploy_warning(state: &State, id: &ServiceId, requested: &ServiceSpec) -> Option<Message> {
-    warning(state, id).filter(|_| Users::of(requested) == Users::Unset)
+    warning(state, id).filter(|_| Users::of(requested).secret().is_none())
 }
 
 /// The same for a rollback to the previous spec. `state` is the one before it.

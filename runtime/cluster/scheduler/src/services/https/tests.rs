@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use berth_wire::https::{LETS_ENCRYPT, USERS_LABEL};
 use berth_wire::ids::{ServiceId, TaskId};
-use berth_wire::labels::{COMPOSE_PROJECT_LABEL, COMPOSE_SERVICE_LABEL};
+use berth_wire::labels::{COMPOSE_PROJECT_LABEL, COMPOSE_SERVICE_LABEL, STACK_LABEL};
 use serde_json::{Value, json};
 
 use super::renewal::{Name, Step, clean_up};
@@ -432,7 +432,20 @@ fn cluster_with_passwords() -> State {
     for feature in [Feature::Https, Feature::Teams] {
         put(&mut state, &feature.guard_key().unwrap(), &json!(true));
     }
+    for name in ["team", "other"] {
+        add_secret(&mut state, name);
+    }
     state
+}
+
+pub(crate) fn add_secret(state: &mut State, name: &str) {
+    let secret = Secret {
+        id: format!("id-{name}"),
+        kind: SecretKind::Secret,
+        name: name.to_owned(),
+        ..Secret::default()
+    };
+    put(state, &keys::secret(&secret.id), &json!(secret));
 }
 
 #[test]
@@ -448,10 +461,7 @@ fn a_password_ends_only_when_a_deploy_says_none() {
         ("team,none", None),
         ("team,none,-", None),
         ("team,-,container=none", None),
-        ("container=team,-,resend+other", Some("other")),
-        ("container=team,-,resend+none,resend", None),
-        ("-,container=team,rollback,resend+other,resend", Some("other")),
-        ("team,resend+", Some("team")),
+        ("container=none,both,container=none,container=none", Some("team")),
         ("-,team,rollback", Some("team")),
         ("-,team,failure", Some("team")),
         ("none,team,rollback,resend", Some("team")),
@@ -466,14 +476,14 @@ fn a_password_ends_only_when_a_deploy_says_none() {
                 let Some(old) = state.services.all.get(&id) else {
                     return create_service(state, &id, &with_users("web", step));
                 };
-                if let Some(users) = step.strip_prefix("resend+") {
-                    let mut spec = old.current.spec.json();
-                    spec["TaskTemplate"]["ContainerSpec"]["Labels"][USERS_LABEL] = users.into();
-                    return update_service(state, &id, old.generation, &deploy(&spec));
-                }
                 match step {
                     "rollback" => roll_back_service(state, &id, old.generation, None, 1),
                     "failure" => roll_back_service(state, &id, old.generation, Some(&"it exited".into()), 1),
+                    "both" => {
+                        let mut spec = old.current.spec.json();
+                        spec["Labels"][USERS_LABEL] = "team".into();
+                        update_service(state, &id, old.generation, &deploy(&spec))
+                    }
                     "resend" => update_service(state, &id, old.generation, &deploy(&old.current.spec.json())),
                     users => update_service(state, &id, old.generation, &with_users("web", users)),
                 }
@@ -525,5 +535,57 @@ fn a_password_outlasts_a_time_without_a_service() {
         }
 
         assert_eq!(state.users_secret_name(&state.services.all[&id]), expected, "{steps}");
+    }
+}
+
+#[test]
+fn a_password_that_cannot_pass_on_must_be_named() {
+    let mut state = cluster_with_passwords();
+    let [old, open, new] = ["old", "open", "new"].map(ServiceId::new);
+    let in_stack = |name: &str, stack: &str, users: &str| {
+        let mut spec = with_users(name, users).parsed.spec.json();
+        spec["Labels"][STACK_LABEL] = stack.into();
+        deploy(&spec)
+    };
+    for name in ["shop_pw", "blog_pw"] {
+        add_secret(&mut state, name);
+    }
+    commit(&mut state, |state| {
+        create_service(state, &old, &in_stack("old", "shop", "pw"))
+    });
+    commit(&mut state, |state| {
+        create_service(state, &open, &deploy(&routed("open", "b.example")))
+    });
+    commit(&mut state, |state| remove_service(state, &old, 1));
+
+    let beside_open_route = update_service(&state, &open, 1, &deploy(&routed("open", "a.example,b.example")));
+    state.apply(&keys::secret("id-shop_pw"), None, state.index + 1);
+    let without_secret = create_service(&state, &new, &in_stack("new", "blog", "-"));
+
+    for refused in [beside_open_route, without_secret] {
+        let error = refused.unwrap_err().to_string();
+        assert!(
+            error.contains("a.example has had the passwords in secret shop_pw"),
+            "{error}"
+        );
+    }
+    assert!(create_service(&state, &new, &in_stack("new", "blog", "none")).is_ok());
+}
+
+#[test]
+fn a_change_of_an_outranked_label_is_refused() {
+    let (mut state, id) = (cluster_with_passwords(), ServiceId::new("web"));
+    commit(&mut state, |state| {
+        create_service(state, &id, &with_users("web", "team"))
+    });
+
+    for (users, is_refused) in [("other", true), ("none", true), ("team", false), ("", false)] {
+        let mut spec = state.services.all[&id].current.spec.json();
+        spec["TaskTemplate"]["ContainerSpec"]["Labels"][USERS_LABEL] = users.into();
+        assert_eq!(
+            update_service(&state, &id, 1, &deploy(&spec)).is_err(),
+            is_refused,
+            "{users}"
+        );
     }
 }

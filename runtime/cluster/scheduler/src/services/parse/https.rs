@@ -47,9 +47,9 @@ impl<'a> Users<'a> {
     }
 
     /// Reads the container's label, even if a service label outranks it.
-    pub(crate) fn of_container(spec: &'a ServiceSpec) -> Result<Self, CommandError> {
+    pub(crate) fn of_container(spec: &'a ServiceSpec) -> Self {
         let labels = &spec.task_template.container_spec.labels;
-        Self::parse(labels, labels)
+        Self::parse(labels, labels).unwrap_or(Self::Unset)
     }
 
     /// The error does not repeat the value, which may be the passwords themselves.

@@ -701,6 +701,7 @@ fn a_route_keeps_its_password_through_a_rollback_and_a_rename() {
     for feature in [crate::model::Feature::Https, crate::model::Feature::Teams] {
         put(&mut shop.0, &feature.guard_key().unwrap(), &json!(true));
     }
+    crate::services::https::tests::add_secret(&mut shop.0, "team");
     let deploy = |shop: &mut Shop, name: &str, image: &str, users: &str| {
         let labels = json!({
             COMPOSE_PROJECT_LABEL: "shop",
