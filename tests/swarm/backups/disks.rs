@@ -95,6 +95,10 @@ fn a_move_names_the_disk_that_it_leaves() {
     mounts.create("own", "_data");
     mounts.create("whole", "");
 
+    // The scheduler moves only the volumes that the host has reported.
+    let are_reported = || site.berth("drain host0").stderr.contains("own, whole");
+    expect_eq(are_reported, true);
+
     let expected = ["volume own has left the disk", "volume whole stays", "is a mount point"];
     assert_prints(&site.berth("drain --volumes host0"), 1, &expected);
 }

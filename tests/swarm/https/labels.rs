@@ -312,6 +312,7 @@ fn a_password_follows_its_label_and_secret() {
     expect_eq(|| saved.exists(), false);
 
     // Nothing names the secret now, so `up` does not create it.
+    project.write(".env", "");
     project.compose("up -d").assert_fails("has had the passwords");
     deploy("team", second);
     expect(["401", "401", "200"]);
