@@ -80,6 +80,7 @@ pub async fn probe_with(address: SocketAddr, request: Request<'_>, options: Opti
         Request::Http { path, is_secure } => {
             let scheme = if is_secure { "https" } else { "http" };
             let (status, result) = http::check(address, path, is_secure, options).await;
+
             // Every lookup may show the outcome, and a query may hold a token.
             let path = path.split('?').next().unwrap_or_default();
             (
@@ -93,6 +94,7 @@ pub async fn probe_with(address: SocketAddr, request: Request<'_>, options: Opti
             (format!("gRPC {address}/{service}"), None, result)
         }
     };
+
     Outcome {
         is_healthy: result.is_ok(),
         status,

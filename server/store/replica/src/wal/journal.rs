@@ -29,8 +29,11 @@ const HARD_STATE_BYTES: usize = HEADER_BYTES + 24;
 /// Every batch leaves space for its confirmation and for the seal, so that a full disk cannot prevent either.
 const TRAILER_BYTES: usize = HARD_STATE_BYTES + SEAL_RECORD_BYTES;
 
-/// The largest sector of common disks. Only a stop spends that much on a confirmation.
+/// The largest sector of common disks. Only a stop or a long pause spends that much on a confirmation.
 const BLOCK_BYTES: usize = 4096;
+
+/// A pause that is this long is rare enough for that: it adds at most 35 MB to the log in a day.
+const LONG_PAUSE_MS: Millis = 10_000;
 
 /// The last batch is confirmed after this long without a write. A client that awaits each response is faster.
 pub const CONFIRMATION_DELAY_MS: Millis = 50;
@@ -296,7 +299,9 @@ impl<F: Files> Journal<F> {
 
     /// Confirms the last batch once that is due. `idle_ms` is the time since the last [`Journal::append`].
     pub fn confirm_if_idle(&mut self, idle_ms: Millis) -> Result<(), F::Error> {
-        if idle_ms >= CONFIRMATION_SYNC_DELAY_MS {
+        if idle_ms >= LONG_PAUSE_MS {
+            self.confirm_durably(BLOCK_BYTES)
+        } else if idle_ms >= CONFIRMATION_SYNC_DELAY_MS {
             self.confirm_durably(SECTOR_BYTES)
         } else if idle_ms >= CONFIRMATION_DELAY_MS {
             self.write_confirmation()

@@ -169,8 +169,12 @@ fn no_damaged_byte_of_an_idle_log_loses_a_write() {
 fn no_lost_sector_of_an_idle_log_loses_a_write() {
     const LARGE_SEGMENT_BYTES: usize = 16_384;
     type Ending = fn(&mut TestLog);
-    let endings: [(&str, usize, Ending); 2] = [
-        ("a long pause", 512, |log| {
+    let endings: [(&str, usize, Ending); 3] = [
+        ("a pause of ten seconds", 4_096, |log| {
+            log.stay_idle(CONFIRMATION_SYNC_DELAY_MS).unwrap();
+            log.stay_idle(10_000).unwrap();
+        }),
+        ("a pause of a second", 512, |log| {
             log.stay_idle(CONFIRMATION_SYNC_DELAY_MS).unwrap();
         }),
         ("a clean stop", 4_096, |log| {

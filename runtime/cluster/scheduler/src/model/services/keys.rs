@@ -14,7 +14,7 @@
 //! | `tasks/ID/order` | the target of a `rebalance` move | the host that received the request |
 //! | `binds/PROJECT` | hosts and paths of a Compose project's binds | the host that received the request |
 //! | `order/PROJECT` | the counter and stamps of its commands | the host that received the request |
-//! | `vacated-routes` | the passwords of routes without a service | whoever changes the service |
+//! | `vacated-routes` | the passwords of routes without a service | the host that changes the service |
 //! | `secrets/ID` | a secret or config, without data | the host that received the request |
 //! | `secret-data/VERSION` | encrypted data; immutable | the host that received the request |
 //!

@@ -63,6 +63,7 @@ pub(crate) fn validate_options(name: &str, options: &BTreeMap<String, String>) -
     if options.contains_key("size") {
         return Err(Failure::Unsupported("a quota for a volume (size)"));
     }
+
     let requirements = OPTION_DEPENDENCIES
         .iter()
         .filter(|(option, _)| options.contains_key(*option));
