@@ -11,6 +11,7 @@ use crate::{assert_no_violations, read_repository_file, repository_root};
 /// The workspace crates that each workspace crate may depend on. Every crate must be listed.
 const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("berth-wire", &[]),
+    ("berth-upgrade", &["berth-wire"]),
     ("berth-access", &["berth-linux", "berth-wire"]),
     ("berth-tls", &["berth-futures", "berth-wire"]),
     (
@@ -40,6 +41,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "berth-linux",
             "berth-relay",
             "berth-sdk",
+            "berth-upgrade",
             "berth-wire",
         ],
     ),
@@ -105,7 +107,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
         ],
     ),
     ("berth-volumes", &["berth-test-hooks", "berth-futures", "berth-wire"]),
-    ("berth-images", &["berth-archive", "berth-wire"]),
+    ("berth-images", &["berth-archive", "berth-upgrade", "berth-wire"]),
     ("berth-registry", &["berth-futures", "berth-tls", "berth-wire"]),
     (
         "berth-engine",
@@ -120,6 +122,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "berth-registry",
             "berth-relay",
             "berth-futures",
+            "berth-upgrade",
             "berth-wire",
         ],
     ),
@@ -146,7 +149,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "berth-wire",
         ],
     ),
-    ("berth-scheduler", &["berth-plan", "berth-wire"]),
+    ("berth-scheduler", &["berth-plan", "berth-upgrade", "berth-wire"]),
     ("berth-cluster-sim", &["berth-scheduler", "berth-store", "berth-wire"]),
     (
         "berth-cluster",
@@ -166,6 +169,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "berth-test-hooks",
             "berth-tls",
             "berth-volumes",
+            "berth-upgrade",
             "berth-wire",
         ],
     ),
