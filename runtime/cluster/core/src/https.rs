@@ -81,8 +81,8 @@ fn concerns_routes(old: &State, new: &State) -> bool {
         && old.scheduler == new.scheduler
         && before.secrets.ptr_eq(&after.secrets)
         && before.secret_data.ptr_eq(&after.secret_data);
-    let is_in_use = berth_scheduler::Feature::Https.is_used(new) || is_being_restored(old);
-    !before.all.ptr_eq(&after.all) || !is_same && is_in_use
+    let may_have_routes = after.lock.is_some() || is_being_restored(old);
+    !before.all.ptr_eq(&after.all) || !is_same && may_have_routes
 }
 
 /// Whether some host may yet write back a service that a restored store lacks.

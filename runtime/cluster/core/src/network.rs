@@ -23,9 +23,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use berth_scheduler::State;
 use berth_scheduler::network::TunnelDocument;
 use berth_scheduler::services::own_endpoints::OwnEndpoints;
-use berth_scheduler::{Feature, State};
 use berth_wire::ids::HostId;
 use berth_wire::network::{HostNetwork, Mode};
 use berth_wire::prometheus::Page;
@@ -213,13 +213,10 @@ impl NetworkAgent {
         }
         let own = &self.identity.id;
         let connected = self.store.wait_for_cached_state(FIRST_PROBE_TIMEOUT, |view| {
-            let peers = view
-                .hosts
-                .iter()
-                .filter(|(_, host)| Feature::Network.is_supported_by(host));
-            peers
-                .filter(|(id, _)| *id != own && view.is_host_ready(id))
-                .all(|(id, _)| lists_as_reachable(view, own, id) && lists_as_reachable(view, id, own))
+            view.hosts
+                .keys()
+                .filter(|id| *id != own && view.is_host_ready(id))
+                .all(|id| lists_as_reachable(view, own, id) && lists_as_reachable(view, id, own))
                 .then_some(())
         });
         connected.await;

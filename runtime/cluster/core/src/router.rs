@@ -56,7 +56,6 @@ mod lists;
 mod merge;
 mod names;
 mod networks;
-mod older_hosts;
 mod overlays;
 mod pins;
 mod planned;
@@ -444,7 +443,7 @@ impl Router {
             ("GET", ["volumes"]) => self.list_volumes(head).await,
             ("GET", ["system", "df"]) => self.disk_usage(head).await,
             // Without `node`, a prune of the build cache is for this host, which runs the builds.
-            ("POST", [kind, "prune"]) if *kind != "build" || lists::has_node_filter(head) => self.prune(head, kind),
+            ("POST", [kind, "prune"]) if *kind != "build" || lists::has_node_filter(head) => self.prune(head),
 
             ("GET", ["containers", reference, "json"]) => self.inspect_container(head, reference).await,
             ("POST", ["containers", reference, "rename"]) => self.rename(head, reference).await,

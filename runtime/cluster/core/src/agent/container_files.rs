@@ -7,7 +7,7 @@ use std::time::Duration;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use berth_scheduler::services::{FileMount, SecretKind};
-use berth_scheduler::{Feature, Request, State, Stored};
+use berth_scheduler::{Request, State, Stored};
 use berth_wire::docker::container_files::{FIELD, RequestedFiles, STORED_FIELD};
 use berth_wire::docker::service::FileTarget;
 use berth_wire::ids::{ContainerId, ServiceId, TaskId};
@@ -39,7 +39,7 @@ struct StoredFile {
 /// Replaces the files that a client has asked for with what may be stored. The request has its router's fields already.
 ///
 /// # Errors
-/// If the field is invalid, names what the cluster lacks, or a host is too old for it.
+/// If the field is invalid, or names what the cluster lacks.
 pub(crate) async fn resolve(agent: &AgentState, request: &mut Request) -> Result<(), ClusterError> {
     let Some(field) = request.create.as_object_mut().and_then(|body| body.remove(FIELD)) else {
         return Ok(());
@@ -48,7 +48,6 @@ pub(crate) async fn resolve(agent: &AgentState, request: &mut Request) -> Result
     let requested: Vec<RequestedFiles> = serde_json::from_value(field)
         .map_err(|_| ClusterError::bad_request(format!("{FIELD}: expected a list of secrets and configs")))?;
     let view = agent.store.services_view().await?;
-    Feature::Teams.check(&view, "a container with secrets or configs")?;
 
     let mut files = Vec::new();
     for entry in &requested {

@@ -8,7 +8,7 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use berth_scheduler::services::Revision;
 use berth_scheduler::services::ownership::{Owned, image_owner};
-use berth_scheduler::{Feature, Image, State};
+use berth_scheduler::{Image, State};
 use berth_wire::clock::parse_rfc3339;
 use berth_wire::docker::ImageSummary;
 use berth_wire::ids::{HostId, empty_as_none};
@@ -99,7 +99,7 @@ fn tag_time(text: &str) -> Option<u64> {
 
 /// Runs until the host leaves or the daemon exits.
 pub(crate) async fn run(agent: Arc<AgentState>) {
-    let last_deploy = |state: &State| state.guards.get(&Feature::Services).map(|guard| guard.index);
+    let last_deploy = |state: &State| state.services.lock.as_ref().map(|lock| lock.index);
     let mut seen = None;
     loop {
         let has_changed = |view: &View| (last_deploy(&view.state) != seen).then_some(());

@@ -4,7 +4,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use berth_futures::boxed;
-use berth_scheduler::Feature;
 use berth_scheduler::services::keys;
 use berth_scheduler::services::ownership::{Owned, is_log_owned};
 use berth_sdk::KeysCall;
@@ -49,7 +48,7 @@ impl AgentState {
     pub(crate) fn may_have_services(&self) -> bool {
         let view = self.store.snapshot();
         if view.is_synced {
-            return Feature::Services.is_used(&view);
+            return view.services.lock.is_some();
         }
         LastKnown::read(&self.identity.dir).is_none_or(|known| known.has_services)
     }

@@ -1,16 +1,12 @@
 //! The steps that all changes by `berth access` share: reading the cluster's state, and the audited write.
 
-use std::time::Duration;
-
 use berth_access::audit;
 use berth_access_port::CLIENT_HEADER;
-use berth_scheduler::Feature;
 use berth_sdk::{EtcdClient, SdkError};
 use berth_wire::access::ClientInfo;
 use berth_wire::message;
 use berth_wire::transaction::Transaction;
 use http::HeaderMap;
-use tokio::time::{Instant, sleep};
 
 use crate::error::ClusterError;
 use crate::remedies;
@@ -20,9 +16,6 @@ use crate::state::view::QuorumView;
 
 /// After this many conflicts with other writers, the command fails.
 pub(super) const MAX_ATTEMPTS: usize = 5;
-/// How long an upgraded host may take to publish its version, before it counts as too old.
-const UPGRADE_TIMEOUT: Duration = Duration::from_secs(3);
-const UPGRADE_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The person at the access port, or else this host.
 pub(super) fn client_of(headers: &HeaderMap) -> ClientInfo {
@@ -42,24 +35,6 @@ pub(super) fn read_error(error: &SdkError) -> ClusterError {
 
 pub(super) async fn read(store: &ClusterStore) -> Result<QuorumView, ClusterError> {
     store.quorum_view().await.map_err(|error| read_error(&error))
-}
-
-/// Like [`read`], but waits briefly while a host is listed without `feature`.
-pub(super) async fn read_after_upgrades(store: &ClusterStore, feature: Feature) -> Result<QuorumView, ClusterError> {
-    let started = Instant::now();
-    loop {
-        let view = read(store).await?;
-        if feature.check(&view, "it").is_ok() || started.elapsed() > UPGRADE_TIMEOUT {
-            return Ok(view);
-        }
-        sleep(UPGRADE_POLL_INTERVAL).await;
-    }
-}
-
-/// The warning for a change that is the first use of the feature since `view`.
-pub(super) fn first_use_warning(view: &QuorumView) -> Option<String> {
-    let text = "from now on, versions without `berth access` cannot join this cluster or start on its hosts";
-    (!Feature::Access.is_used(view)).then(|| text.to_owned())
 }
 
 /// Writes a change, and logs it if it may have taken effect. Returns false after a conflict.

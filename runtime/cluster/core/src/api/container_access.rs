@@ -7,7 +7,6 @@ use axum::body::Bytes;
 use axum::extract::{Path, State};
 use axum::routing::get;
 use berth_access::audit;
-use berth_scheduler::Feature;
 use berth_sdk::{EtcdClient, GetOptions};
 use berth_services::error_codes::KEY_NOT_FOUND;
 use berth_services::key_count::KeyCount;
@@ -17,15 +16,12 @@ use berth_wire::registration::key_segment_error;
 use berth_wire::transaction::{Transaction, Write};
 use http::HeaderMap;
 
-use super::access_change::{MAX_ATTEMPTS, client_of, commit, first_use_warning, read, read_after_upgrades, read_error};
+use super::access_change::{MAX_ATTEMPTS, client_of, commit, read_error};
 use super::{ApiResult, json_response, parse};
 use crate::cluster::Cluster;
 use crate::error::ClusterError;
 use crate::membership::protection::DEFAULT_DIRECTORIES;
 use crate::state::change_rejected_error;
-
-const OLD_CONTAINERS_WARNING: &str =
-    "containers and tasks that an older version created get only lookups until you recreate them";
 
 pub(super) fn routes() -> Router<Arc<Cluster>> {
     Router::new()
@@ -34,20 +30,11 @@ pub(super) fn routes() -> Router<Arc<Cluster>> {
 }
 
 async fn show(State(cluster): State<Arc<Cluster>>) -> ApiResult {
-    let store = store_of(&cluster);
-    let enabled = is_enabled(&store).await?;
-    let mut warnings = Vec::new();
-    if enabled && let Some(joined) = cluster.joined() {
-        let view = read(&joined.store).await?;
-        warnings.extend(Feature::Access.hosts_without(&view).map(|host| {
-            format!(
-                "host {:?}: its containers have no keys.berth.internal: upgrade berth there",
-                host.name
-            )
-        }));
-        warnings.sort();
-    }
-    json_response(&ContainerAccess { enabled, warnings })
+    let enabled = is_enabled(&store_of(&cluster)).await?;
+    json_response(&ContainerAccess {
+        enabled,
+        warnings: Vec::new(),
+    })
 }
 
 /// Switches on or off whether containers may use keys in the store. Without `force`, refuses to switch it on if that
@@ -65,23 +52,11 @@ async fn change(State(cluster): State<Arc<Cluster>>, headers: HeaderMap, body: B
     for _ in 0..MAX_ATTEMPTS {
         let was_enabled = is_enabled(&store).await?;
         let mut transaction = Transaction::default();
-        let mut warnings = Vec::new();
-        let mut is_first_use_in_cluster = false;
 
         if enabled {
             transaction.writes.push(Write::set(CONTAINER_ACCESS_KEY, "on"));
-            if let Some(joined) = cluster.joined() {
-                let view = read_after_upgrades(&joined.store, Feature::Access).await?;
-                Feature::Access.require(&view, "container access", &mut transaction)?;
-                let warning = first_use_warning(&view);
-                is_first_use_in_cluster = warning.is_some();
-                warnings.extend(warning);
-            }
             if !was_enabled && !force {
                 require_no_keys(&store).await?;
-            }
-            if !was_enabled || is_first_use_in_cluster {
-                warnings.push(OLD_CONTAINERS_WARNING.to_owned());
             }
         } else if was_enabled {
             // Delete the key rather than write `off`, because a full store still takes deletions.
@@ -90,7 +65,10 @@ async fn change(State(cluster): State<Arc<Cluster>>, headers: HeaderMap, body: B
 
         let is_already_off = transaction.writes.is_empty();
         if is_already_off || commit(&store, &transaction, audited).await? {
-            return json_response(&ContainerAccess { enabled, warnings });
+            return json_response(&ContainerAccess {
+                enabled,
+                warnings: Vec::new(),
+            });
         }
     }
     Err(change_rejected_error())

@@ -8,7 +8,6 @@ use axum::body::Bytes;
 use axum::extract::{Path, Query, State};
 use axum::routing::{delete, get};
 use berth_access::audit;
-use berth_scheduler::Feature;
 use berth_scheduler::grants;
 use berth_wire::access::Identity;
 use berth_wire::grants::{Grant, GrantResponse};
@@ -19,7 +18,7 @@ use serde::Deserialize;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use super::access_change::{MAX_ATTEMPTS, client_of, commit, first_use_warning, read, read_after_upgrades};
+use super::access_change::{MAX_ATTEMPTS, client_of, commit, read};
 use super::{ApiResult, InCluster, json_response, parse};
 use crate::cluster::{Cluster, JoinedHost};
 use crate::error::ClusterError;
@@ -67,7 +66,7 @@ async fn add(InCluster(joined): InCluster, headers: HeaderMap, body: Bytes) -> A
 
     // `commit` returns false after a conflict with another writer. Then decide again.
     for _ in 0..MAX_ATTEMPTS {
-        let view = read_after_upgrades(&joined.store, Feature::Access).await?;
+        let view = read(&joined.store).await?;
         if view.is_rotating_ca {
             return Err(ClusterError::Conflict(message!(
                 "the cluster's CA is being replaced. This must succeed first: {}",
@@ -78,8 +77,7 @@ async fn add(InCluster(joined): InCluster, headers: HeaderMap, body: Bytes) -> A
         if commit(store, &grants::add(&view, &grant, now())?, audited).await? {
             let target = format!("/berth/certificates/{}/warnings", grant.fingerprint);
             let no_response_warning = "no response, so its ports may be closed";
-            let mut warnings = collect_warnings(&joined, &target, 2 * OPEN_TIMEOUT, no_response_warning).await;
-            warnings.extend(first_use_warning(&view));
+            let warnings = collect_warnings(&joined, &target, 2 * OPEN_TIMEOUT, no_response_warning).await;
             return json_response(&GrantResponse {
                 ca: joined.identity.dir.ca_certificate()?,
                 address: joined.identity.local_config().address,

@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use axum::body::Bytes;
 use axum::extract::Query;
-use berth_scheduler::Feature;
 use berth_scheduler::services::Port;
 use berth_wire::ids::{HostId, ServiceId};
 use berth_wire::maps::CollectMap as _;
@@ -99,8 +98,7 @@ pub(super) async fn taken_port_warnings(joined: &JoinedHost, id: &ServiceId, wan
     for (host, report) in query_hosts(joined, &query, PORT_CHECK_TIMEOUT, |_| !new.is_empty()).await {
         let host = view.host_name(&host);
         let taken = report.unwrap_or_default().status.taken_ports;
-        // An older host reports the ports of other services instead.
-        for port in taken.iter().filter(|port| new.contains(port)) {
+        for port in taken {
             warnings.push(format!(
                 "another program holds port {port} on {host}, and gets its traffic until it frees it"
             ));
@@ -132,7 +130,6 @@ pub(super) async fn change_setting(InCluster(joined): InCluster, body: Bytes) ->
         .setting
         .as_ref()
         .map_or(0, |setting| setting.index);
-    // Ask hosts that look old too: one that was upgraded a moment ago has not said so yet.
     query_hosts(&joined, &format!("index={index}"), SWITCH_TIMEOUT, |_| true).await;
     json_response(&collect_report(&joined, true, |_| true).await?)
 }
@@ -191,13 +188,8 @@ async fn collect_report(
         return Ok(build_report(&view, &LocalReports::new()));
     }
 
-    let has_network_feature = |id: &HostId| {
-        let host = view.hosts.get(id);
-        host.is_some_and(|host| Feature::Network.is_supported_by(host))
-    };
-    let is_asked = |id: &HostId| is_selected(id) && has_network_feature(id);
     let limit = if probe { PROBE_TIMEOUT } else { RESPONSE_TIMEOUT };
-    let responses = query_hosts(joined, &format!("probe={probe}"), limit, is_asked).await;
+    let responses = query_hosts(joined, &format!("probe={probe}"), limit, is_selected).await;
     Ok(build_report(&view, &responses))
 }
 

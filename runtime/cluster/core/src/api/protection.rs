@@ -34,7 +34,7 @@ async fn unprotect(Shared(cluster): Shared<Arc<Cluster>>, Path(project): Path<St
     };
     joined.identity.require_not_cloned()?;
 
-    // A write would keep versions without services from joining, although nothing has changed.
+    // A write would count as a change of services, although nothing has changed.
     let view = joined.store.confirmed_services_view().await?;
     if view.services.protections.contains_key(&project) {
         let decide = |state: &State| Ok(protection::unprotect(state, &project));

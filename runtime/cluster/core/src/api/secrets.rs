@@ -12,7 +12,6 @@ use axum::{Extension, Router};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use berth_scheduler::State;
-use berth_scheduler::services::guard::check_supported;
 use berth_scheduler::services::order::{self, Subject};
 use berth_scheduler::services::secrets::{check_size, put_secret, remove_secret};
 use berth_scheduler::services::{Secret, SecretKind, swarm_id};
@@ -229,9 +228,9 @@ async fn create(
         return Ok((StatusCode::METHOD_NOT_ALLOWED, String::new()));
     }
     let (spec, data) = parse_spec(&body)?;
-    // This comes first, since a member with an old version has no key to give.
-    check_supported(&joined.store.services_view().await?.state)?;
 
+    // The data is checked against the cached state, which must have been loaded.
+    joined.store.services_view().await?;
     let secret = new_secret(kind, spec.name, spec.labels)?;
     let stored = commit(&joined, secret, Some(data), None).await?;
     Ok((StatusCode::CREATED, json_response(&json!({ "ID": stored.id }))?))

@@ -20,7 +20,7 @@ use berth_scheduler::services::order::{self, Subject};
 use berth_scheduler::services::parse::{ParsedSpec, parse_spec, preference_warnings, time_limit_warning};
 use berth_scheduler::services::stopping::set_stopped;
 use berth_scheduler::services::writers::writer_warnings;
-use berth_scheduler::services::{guard, protection, swarm_id};
+use berth_scheduler::services::{protection, swarm_id};
 use berth_scheduler::{CommandError, State};
 use berth_wire::docker::nullable;
 use berth_wire::ids::{HostId, ServiceId};
@@ -167,8 +167,9 @@ async fn create(
     if action != "create" {
         return Err(ClusterError::not_found("page not found"));
     }
-    let view = joined.store.services_view().await?;
-    guard::check_supported(&view)?;
+
+    // The spec is prepared from the cached state, which must have been loaded.
+    joined.store.services_view().await?;
     let id = new_service_id()?;
     let command = |state: &State, deploy: &Deploy| commands::create_service(state, &id, deploy);
     let warnings = match deploy_in_order(&joined, &id, ticket.as_ref(), &headers, &body, &command).await? {
@@ -230,8 +231,7 @@ struct PlanQuery {
 /// Says what a deploy of the spec would do to the service of its name. Writes and pulls nothing.
 async fn plan(InCluster(joined): InCluster, Query(query): Query<PlanQuery>, body: Bytes) -> ApiResult {
     // No write follows a plan without changes, so nothing else would notice an outdated view.
-    let view = joined.store.confirmed_services_view().await?;
-    guard::check_supported(&view)?;
+    joined.store.confirmed_services_view().await?;
 
     let request = DeployRequest::read(&joined, &body).await?;
     let view = without_services(

@@ -54,7 +54,7 @@ async fn describe(joined: &JoinedHost, stack: Option<&str>, query: &SocketQuery)
     let view = if query.quorum.0 {
         joined.store.confirmed_services_view().await?
     } else if query.is_cluster_socket.0
-        || Feature::Services.is_used(&joined.store.snapshot())
+        || joined.store.snapshot().services.lock.is_some()
         || joined.agent.knows_stack(stack)
     {
         joined.store.services_view().await?

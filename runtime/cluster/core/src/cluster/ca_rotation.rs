@@ -4,8 +4,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use berth_scheduler::keys;
 use berth_scheduler::volumes::backups::retire_repository;
-use berth_scheduler::{Feature, keys};
 use berth_sdk::{DeleteOptions, SetOptions};
 use berth_wire::cluster::HostDocument;
 use berth_wire::ids::HostId;
@@ -48,16 +48,6 @@ impl Cluster {
             .await
             .map_err(|error| store_error(&error))?;
 
-        let outdated = state
-            .hosts
-            .values()
-            .find(|host| !Feature::Secrets.is_supported_by(host));
-        if let Some(old) = outdated {
-            return Err(ClusterError::bad_request(format!(
-                "nothing was changed: first upgrade or remove {}, whose berth cannot replace the authority",
-                old.name
-            )));
-        }
         if state.backups.setting.is_some() {
             joined.store.commit_guarded(&retire_repository).await?;
         }

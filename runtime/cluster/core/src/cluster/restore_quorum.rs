@@ -7,9 +7,9 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use berth_scheduler::keys;
 use berth_scheduler::volumes::backups::start_epoch;
 use berth_scheduler::volumes::is_anonymous_volume;
-use berth_scheduler::{Feature, keys};
 use berth_sdk::{SdkError, SetOptions};
 use berth_volumes::pause::wait_at;
 use berth_wire::cluster::HostDocument;
@@ -18,7 +18,6 @@ use berth_wire::message;
 use berth_wire::message::{Advised, Message};
 use berth_wire::recovery::{LostHost, QuorumPlan};
 use berth_wire::transaction::Write;
-use http::StatusCode;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
@@ -54,7 +53,7 @@ fn lost_host(host: &HostDocument, view: &View) -> LostHost {
         name: host.name.clone(),
         containers: names.collect(),
         volumes: volumes.filter(|name| !is_anonymous_volume(name)).cloned().collect(),
-        can_follow: !host.is_member || Feature::Backups.is_supported_by(host),
+        can_follow: berth_upgrade::cluster::can_take_part(&host.version),
     }
 }
 
@@ -130,47 +129,28 @@ fn refused(obstacle: &Message) -> ClusterError {
 /// `hosts` is empty on a host without a member, which then asks the members that it knows by address.
 async fn ask_other_hosts(joined: &JoinedHost, hosts: &[HostDocument]) -> Result<Vec<StoreReport>, Message> {
     let others = hosts.iter().filter(|host| host.id != joined.identity.id);
-    let mut peers: Vec<_> = others
-        .map(|host| (Peer::of(host), host.name.clone(), host.is_member))
-        .collect();
+    let mut peers: Vec<_> = others.map(|host| (Peer::of(host), host.name.clone())).collect();
     if hosts.is_empty() {
-        let is_member = true;
         let members = joined.identity.local_config().peers.into_iter();
-        peers.extend(members.map(|endpoint| (Peer::at(endpoint.clone()), endpoint, is_member)));
+        peers.extend(members.map(|endpoint| (Peer::at(endpoint.clone()), endpoint)));
     }
 
     let mut calls = JoinSet::new();
-    for (peer, name, is_member) in peers {
-        calls.spawn(ask_host(Arc::clone(&joined.transport), peer, name, is_member));
+    for (peer, name) in peers {
+        calls.spawn(ask_host(Arc::clone(&joined.transport), peer, name));
     }
     calls.join_all().await.into_iter().flatten().collect()
 }
 
 /// One host's report; `None` if it does not respond. The error is an obstacle.
-async fn ask_host(
-    transport: Arc<PeerTransport>,
-    peer: Peer,
-    name: String,
-    is_member: bool,
-) -> Option<Result<StoreReport, Message>> {
+async fn ask_host(transport: Arc<PeerTransport>, peer: Peer, name: String) -> Option<Result<StoreReport, Message>> {
     // One lost packet must not make a host count as lost.
     let response = match peer.clone().ask(Arc::clone(&transport), Purpose::Restore).await {
         Some(response) => response,
-        None => peer.clone().ask(transport, Purpose::Restore).await?,
+        None => peer.ask(transport, Purpose::Restore).await?,
     };
 
-    Some(match response {
-        Ok(report) => Ok(report),
-        Err(error) if error.status() != StatusCode::FORBIDDEN => {
-            Err(message!("{name} runs, but does not report its state: {}", error))
-        }
-        // An older version responds with 403. That is harmless on a gateway, which has no store.
-        Err(_) => match peer.id {
-            Some(id) if !is_member => Ok(StoreReport::new(id, name)),
-            // A peer that is known only by its address is a member too.
-            Some(_) | None => Err(message!("the member {name} runs an older berth: upgrade it first")),
-        },
-    })
+    Some(response.map_err(|error| message!("{name} runs, but does not report its state: {}", error)))
 }
 
 impl Cluster {

@@ -11,7 +11,7 @@ use berth_wire::message;
 use berth_wire::message::{Message, Remedy};
 use serde::{Deserialize, Serialize};
 
-use super::store_flags::{ClientPorts, known_prefix};
+use super::store_flags::ClientPorts;
 use crate::error::ClusterError;
 use crate::state::Consistency;
 
@@ -148,7 +148,7 @@ impl JoiningStore {
         self.check_authentication(cluster)?;
 
         // `--prefix` is the directory in which a host registers its containers.
-        let prefixes: Vec<&str> = others.iter().filter_map(|other| known_prefix(state, other)).collect();
+        let prefixes: Vec<&str> = others.iter().filter_map(|other| host_prefix(other)).collect();
         if let Some((own, other)) = host_prefix(host).zip(prefixes.first())
             && !prefixes.contains(&own)
         {
@@ -217,7 +217,6 @@ impl JoiningStore {
                 )));
             }
             (Some(ClientPorts::Certified), ..) => {
-                // This includes an older host, which does not report its ports.
                 let lax = others
                     .iter()
                     .find(|other| ClientPorts::of(other) != Some(ClientPorts::Certified));

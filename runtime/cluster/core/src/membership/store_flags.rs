@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
-use berth_scheduler::{Feature, State};
+use berth_scheduler::State;
 use berth_wire::cluster::{HostDocument, PREFIX_ATTRIBUTE, host_prefix};
 
 use crate::error::ClusterError;
@@ -43,7 +43,7 @@ impl ClientPorts {
         }
     }
 
-    /// `None` for a host with an older version.
+    /// `None` if the host's record does not say.
     pub(super) fn of(host: &HostDocument) -> Option<Self> {
         let text = host.facts.get(CLIENT_PORTS_ATTRIBUTE)?;
         let all = [Self::Certified, Self::Loopback, Self::Network];
@@ -64,20 +64,11 @@ pub(crate) fn attributes(services: &str, ports: ClientPorts) -> [(String, String
         .map(|(name, value)| (name.to_owned(), value.to_owned()))
 }
 
-/// Like [`host_prefix`], but also for those older versions that report it in their status.
-pub(super) fn known_prefix<'a>(state: &'a State, host: &'a HostDocument) -> Option<&'a str> {
-    let reported = state
-        .status
-        .get(host.id.as_str())
-        .map(|status| &*status.monitoring.prefix);
-    host_prefix(host).or(reported.filter(|prefix| !prefix.is_empty()))
-}
-
 /// Checks that `host` can take the place of all hosts of the `old` cluster that it recovers from a backup. Returns a
 /// warning if its `--listen-client` admits another kind of clients than theirs did.
 pub(crate) fn check_replacement(old: &State, host: &HostDocument) -> Result<Option<String>, ClusterError> {
     let hosts: Vec<&HostDocument> = old.hosts.values().map(AsRef::as_ref).collect();
-    let prefixes = Vec::from_iter(hosts.iter().filter_map(|other| known_prefix(old, other)));
+    let prefixes = Vec::from_iter(hosts.iter().filter_map(|other| host_prefix(other)));
     if let Some((own, other)) = host_prefix(host).zip(prefixes.first())
         && !prefixes.contains(&own)
     {
@@ -106,8 +97,7 @@ pub(crate) fn check_replacement(old: &State, host: &HostDocument) -> Result<Opti
     )))
 }
 
-/// Describes the differences between hosts that a join would have rejected, and that a restart has brought about. Also
-/// names the hosts that are too old for the cluster's protection.
+/// Describes the differences between hosts that a join would have rejected, and that a restart has brought about.
 pub(crate) fn conflicts(state: &State) -> Vec<String> {
     let mut hosts: Vec<&HostDocument> = state.hosts.values().map(AsRef::as_ref).collect();
     hosts.sort_by_key(|host| &host.name);
@@ -115,7 +105,7 @@ pub(crate) fn conflicts(state: &State) -> Vec<String> {
 
     let mut prefixes: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
     for host in &hosts {
-        if let Some(prefix) = known_prefix(state, host) {
+        if let Some(prefix) = host_prefix(host) {
             prefixes.entry(prefix).or_default().push(&host.name);
         }
     }
@@ -129,27 +119,12 @@ pub(crate) fn conflicts(state: &State) -> Vec<String> {
         ));
     }
 
-    // The name of a host that requires client certificates, if any.
-    let certified_host = ClientPorts::Certified.find(&hosts);
-    if let Some(strict) = certified_host
+    if let Some(strict) = ClientPorts::Certified.find(&hosts)
         && let Some(open) = ClientPorts::Network.find(&hosts)
     {
         conflicts.push(format!(
             "host {strict:?} requires client certificates, but {open:?} serves the same keys to the network without them"
         ));
-    }
-
-    for HostDocument { name, .. } in Feature::Access.hosts_without(state) {
-        if Feature::Access.is_used(state) {
-            conflicts.push(format!(
-                "host {name:?} is too old to enforce the cluster's access rules: upgrade berth there"
-            ));
-        } else if let Some(strict) = certified_host {
-            conflicts.push(format!(
-                "host {strict:?} requires client certificates, but {name:?} is too old to report whether it does: \
-                 upgrade berth there"
-            ));
-        }
     }
     conflicts
 }

@@ -5,7 +5,7 @@ use std::net::Ipv4Addr;
 use std::time::Duration;
 
 use berth_scheduler::network::Claim;
-use berth_scheduler::{CommandError, Feature, State, network};
+use berth_scheduler::{CommandError, State, network};
 use berth_sdk::KeysCall;
 use berth_wire::cluster::DIRECTORY;
 use berth_wire::docker::NetworkCreate;
@@ -121,7 +121,7 @@ impl NetworkAgent {
     /// Waits until removed services have left an overlay: `docker stack rm` removes its networks right after them.
     /// Fails without quorum, since then the cached state does not change.
     async fn wait_for_tasks_to_leave(&self, overlay: &str) -> Result<(), ClusterError> {
-        if Feature::Services.is_used(&self.store.snapshot()) {
+        if self.store.snapshot().services.lock.is_some() {
             // Another host may have just removed the service.
             self.store.confirmed_services_view().await?;
             let left = self.store.wait_for_cached_state(TASK_STOP_TIMEOUT, |view| {

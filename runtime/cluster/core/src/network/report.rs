@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
 use berth_futures::spawn_blocking;
-use berth_scheduler::{Feature, State};
+use berth_scheduler::State;
 use berth_wire::cluster::HostDocument;
 use berth_wire::ids::{ContainerId, HostId};
 use berth_wire::message;
@@ -117,7 +117,7 @@ impl NetworkAgent {
 }
 
 /// A host's response, or else what it has published, with the reason if it is not in the network.
-fn observe_host(state: &State, id: &HostId, host: &HostDocument, responses: &LocalReports) -> LocalReport {
+fn observe_host(state: &State, id: &HostId, responses: &LocalReports) -> LocalReport {
     let (tunnel, response) = (tunnel_of(state, id), responses.get(id));
     let published = tunnel.map(|tunnel| LocalReport {
         status: LocalStatus {
@@ -133,11 +133,6 @@ fn observe_host(state: &State, id: &HostId, host: &HostDocument, responses: &Loc
     let problem = &mut report.status.problem;
     if state.is_host_lost(id) {
         *problem = Some(HOST_LOST.to_owned());
-    } else if !Feature::Network.is_supported_by(host) {
-        *problem = Some(format!(
-            "its version of berth, {}, is too old for the cluster network: upgrade it",
-            host.version
-        ));
     } else if tunnel.is_none() && problem.is_none() {
         *problem = Some("it has not entered the network".to_owned());
     }
@@ -219,7 +214,7 @@ pub(crate) fn build_report(state: &State, responses: &LocalReports) -> Advised<N
         id,
         document,
         number: state.network.number_of(id),
-        local: observe_host(state, id, document, responses),
+        local: observe_host(state, id, responses),
     }));
     hosts.sort_by(|left, right| left.document.name.cmp(&right.document.name));
 
@@ -283,7 +278,6 @@ pub(super) mod tests {
                 id: name.to_owned(),
                 name: name.to_owned(),
                 port: 2377,
-                facts: [Feature::Network.advertisement()].into(),
                 ..HostDocument::default()
             };
             let tunnel = json!({ "host": name, "reachable": reachable, "endpoint": format!("192.0.2.{number}:2377") });

@@ -7,9 +7,7 @@ use std::time::Duration;
 
 use berth_futures::boxed;
 use berth_scheduler::report::leftovers::failover_warning;
-use berth_scheduler::{
-    Feature, LocalResource, Request, budget, container_id_from, submit_create_request, withdraw_request,
-};
+use berth_scheduler::{LocalResource, Request, budget, container_id_from, submit_create_request, withdraw_request};
 use berth_wire::docker::{CreateRequest, CreateResponse};
 use berth_wire::https::HTTPS_LABEL;
 use berth_wire::ids::{ContainerId, HostId};
@@ -231,10 +229,7 @@ impl Router {
             return Err(ClusterError::bad_request(message));
         }
 
-        let mut transaction = budget::admit(&self.store.snapshot(), submit_create_request(id, request))?;
-        if !request.mounted_images.is_empty() {
-            Feature::Projects.require(&self.store.snapshot(), "an image mount", &mut transaction)?;
-        }
+        let transaction = budget::admit(&self.store.snapshot(), submit_create_request(id, request))?;
 
         let deadline = Instant::now() + WRITE_TIMEOUT;
         let mut reason = "no response in time".to_owned();

@@ -179,15 +179,6 @@ impl Router {
             return Ok(Route::Forward(self.identity.id.clone(), target));
         }
 
-        // An older host does not protect the images that services use, so check that here.
-        for (host, image) in &holders {
-            // An image that has further tags loses only this one, and so needs no check.
-            let loses_last_tag = image.repo_tags.len() <= 1;
-            if !is_forced && loses_last_tag {
-                super::older_hosts::check_removal(&view, &host.id, "image", &image.id)?;
-            }
-        }
-
         // The tag may refer to different images on different hosts. Remove the newest last, so that a partial
         // failure cannot leave the tag pointing to an older image.
         let newest = holders.iter().max_by_key(|(_, image)| last_tag_time(image));

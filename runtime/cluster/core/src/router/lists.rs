@@ -19,7 +19,7 @@ use super::filters::{matches, parse};
 use super::find::is_stale_copy;
 use super::merge::{self, HostContainers, ListedImage};
 use super::request_head::RequestHead;
-use super::{HostResponses, KnownHost, RESPONSE_TIMEOUT, Route, Router, older_hosts};
+use super::{HostResponses, KnownHost, RESPONSE_TIMEOUT, Route, Router};
 use crate::agent::documents::is_overlay;
 use crate::error::ClusterError;
 use crate::state::view::View;
@@ -388,8 +388,7 @@ impl Router {
 
         // In a filtered list, hide remote volumes that share a name with a local one. Passing that name to
         // `volume rm` would remove the local volume, which may not match the filters.
-        let mut filters = parse_filters(head);
-        if !filters.is_empty() {
+        if !parse_filters(head).is_empty() {
             let local_names = self.engines.local().volume_names().await?;
             let local_names: HashSet<&str> = local_names.iter().map(String::as_str).collect();
             // The first list is this host's.
@@ -397,15 +396,7 @@ impl Router {
                 remote_list.retain(|volume| !local_names.contains(volume.name.as_str()));
             }
         }
-        let mut volumes = merge::dedup_by_field(lists, |volume| volume.mountpoint.clone());
-
-        // An older host lists the volumes that services own as dangling. Hide them, since they are not unused.
-        let dangling = filters.remove("dangling").unwrap_or_default();
-        if dangling.iter().any(|value| value == "true" || value == "1") {
-            for owned in older_hosts::unprotected(&self.store.snapshot()) {
-                volumes.retain(|volume| owned.owner(&volume.name).is_none());
-            }
-        }
+        let volumes = merge::dedup_by_field(lists, |volume| volume.mountpoint.clone());
 
         let mut response = Advised::from(VolumeList {
             volumes,
@@ -446,7 +437,7 @@ impl Router {
 
     /// Routes a prune request. It must name one host, because an object that is unused on a host may be the
     /// cluster's only copy.
-    pub(super) fn prune(&self, head: &RequestHead, kinds: &str) -> Result<Route, ClusterError> {
+    pub(super) fn prune(&self, head: &RequestHead) -> Result<Route, ClusterError> {
         let mut filters = parse_filters(head);
         let nodes = filters.remove("node").unwrap_or_default();
         let hosts = self.hosts();
@@ -462,7 +453,6 @@ impl Router {
             )));
         };
 
-        older_hosts::check_prune(&self.store.snapshot(), &host.id, kinds)?;
         Ok(Route::Forward(host.id.clone(), with_filters(head, &filters)))
     }
 }

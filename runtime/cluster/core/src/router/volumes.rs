@@ -343,10 +343,6 @@ impl Router {
             return Ok(Route::Status(StatusCode::NO_CONTENT));
         }
 
-        // An older host does not protect the volumes that services own, so check that here.
-        if !head.flag("force") {
-            super::older_hosts::check_removal(&self.store.snapshot(), &host, "volume", name)?;
-        }
         Ok(Route::Forward(host, head.target.clone()))
     }
 

@@ -3,14 +3,14 @@
 use std::sync::Arc;
 
 use axum::body::Bytes;
+use berth_scheduler::State;
 use berth_scheduler::volumes::backups::{Setting, store_setting};
-use berth_scheduler::{Feature, State};
 use berth_volumes::restic::{Access, Restic, ResticError};
 use berth_wire::backups::{SettingChange, SettingOutcome};
 use berth_wire::message::Fragment as _;
 
 use super::probe::open_on_all_hosts;
-use crate::api::access_change::read_after_upgrades;
+use crate::api::access_change::read;
 use crate::api::{ApiResult, InCluster, json_response};
 use crate::cluster::JoinedHost;
 use crate::error::ClusterError;
@@ -29,7 +29,7 @@ pub(super) async fn change(InCluster(joined): InCluster, body: Bytes) -> ApiResu
 /// Changes the cluster's backup setting. What `change` leaves out stays as it is. A new location, key or credentials
 /// are first tried on the hosts, which may create the repository.
 async fn apply(joined: Arc<JoinedHost>, change: SettingChange) -> Result<SettingOutcome, ClusterError> {
-    let view = read_after_upgrades(&joined.store, Feature::Backups).await?;
+    let view = read(&joined.store).await?;
     let old = view.backups.setting.as_deref();
     let new_retention = change.keep;
     let switches_off = change.to.as_deref() == Some(SettingChange::OFF);
@@ -110,7 +110,6 @@ async fn switch_repository(
     access: Access,
     setting: &mut Setting,
 ) -> Result<Vec<String>, ClusterError> {
-    Feature::Backups.check(state, "a backup repository")?;
     let is_same_location = setting.location == access.location;
 
     // After `rotate-ca`, saving needs another repository and key, since removed hosts know the old ones.

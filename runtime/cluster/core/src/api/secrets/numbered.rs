@@ -3,7 +3,6 @@
 use axum::Extension;
 use axum::body::Bytes;
 use berth_scheduler::State;
-use berth_scheduler::services::guard::check_supported;
 use berth_scheduler::services::order::{self, Subject};
 use berth_scheduler::services::{Secret, SecretKind};
 use berth_wire::labels::COMPOSE_PROJECT_LABEL;
@@ -74,7 +73,6 @@ impl Wanted {
     }
 
     async fn store(&self, joined: &JoinedHost, state: &State) -> Result<StoredFile, ClusterError> {
-        check_supported(state)?;
         let ticket = Some(&self.ticket);
         let labels = self.spec.labels.clone();
         let Some(old) = self.find(state) else {

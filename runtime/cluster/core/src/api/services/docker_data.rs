@@ -2,7 +2,6 @@
 
 use std::path::Path;
 
-use berth_scheduler::Feature;
 use berth_scheduler::services::parse::ParsedSpec;
 use berth_wire::docker::Mount;
 use berth_wire::host_paths::{docker_data_error, docker_data_subpath, shows_engine_data};
@@ -20,13 +19,12 @@ pub(super) async fn check_binds(joined: &JoinedHost, parsed: &ParsedSpec) -> Res
         let deployed = &service.value.container().mounts;
         deployed.iter().any(|old| old.source == mount.source)
     };
-    let has_older_host = Feature::Projects.hosts_without(&view).next().is_some();
 
     for mount in &parsed.task.template.container_spec.mounts {
         let source = Path::new(&mount.source);
         let is_docker_data = docker_data_subpath(source).is_some();
-        // For some of these paths an engine mounts its own data instead, but an older one does not.
-        let is_substituted = shows_engine_data(source, mount.read_only) && !has_older_host;
+        // For some of these paths an engine mounts its own data instead.
+        let is_substituted = shows_engine_data(source, mount.read_only);
         if !is_docker_data || is_substituted || is_deployed(mount) || source.exists() {
             continue;
         }

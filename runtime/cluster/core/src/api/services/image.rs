@@ -8,7 +8,7 @@ use berth_scheduler::report::stacks::silent_host_warnings;
 use berth_scheduler::services::Service;
 use berth_scheduler::services::commands::{Rebuild, image_sources, images_of, unrequested_rebuild};
 use berth_scheduler::services::parse::ParsedSpec;
-use berth_scheduler::{Feature, Image, State};
+use berth_scheduler::{Image, State};
 use berth_wire::https::{HTTPS_LABEL, PORT_LABEL};
 use berth_wire::ids::HostId;
 use berth_wire::message;
@@ -331,12 +331,7 @@ async fn later_build(joined: &JoinedHost, (main, holder): &ImageOnHost) -> Optio
 fn other_architectures<'a>(state: &'a State, main: &Image) -> BTreeSet<&'a str> {
     let mut all = host_architectures(state);
     let has_no_variants = main.name == main.id || main.architecture.is_empty();
-    if all.len() < 2
-        || has_no_variants
-        || Feature::ServicesV2
-            .check(state, "an image for several architectures")
-            .is_err()
-    {
+    if all.len() < 2 || has_no_variants {
         return BTreeSet::new();
     }
     all.remove(main.architecture.as_str());
