@@ -14,7 +14,6 @@ use berth_cli::with_user_hint;
 use berth_node::{BackupHeader, BackupVerifier, InitialCluster, RestoreError, RestoreOptions};
 use berth_sdk::{BackupStream, EtcdClient, SdkError};
 use berth_wire::backups::check_volume_name;
-use berth_wire::docker::ErrorBody;
 use berth_wire::message;
 use berth_wire::message::{Fragment, Message, Remedy};
 use rustix::fs::{AtFlags, CWD, Mode, OFlags};
@@ -23,13 +22,9 @@ use rustix::fs::{AtFlags, CWD, Mode, OFlags};
 /// on the same disk.
 const FSYNC_INTERVAL_BYTES: u64 = 4 << 20;
 
-/// Extracts the message from the JSON error of a rejected backup request. The SDK has kept its remedies.
 fn backup_error(error: SdkError) -> Failure {
-    if let SdkError::Unexpected { endpoint, text, .. } = &error
-        && let Ok(refusal) = berth_wire::json::from_str::<ErrorBody>(text)
-        && !refusal.message.is_empty()
-    {
-        return Failure::usage(message!("{endpoint}: {}", with_user_hint(&refusal.message)));
+    if let SdkError::Refused { endpoint, message, .. } = &error {
+        return Failure::usage(message!("{endpoint}: {}", with_user_hint(message)));
     }
     store_failure(error)
 }

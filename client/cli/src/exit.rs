@@ -5,7 +5,6 @@ use std::io;
 use anyhow::Error;
 use berth_compose::ComposeError;
 use berth_sdk::SdkError;
-use berth_wire::failure;
 use berth_wire::message::{Message, MessageError};
 
 /// Usage error, or any failure without a more specific code.
@@ -96,11 +95,11 @@ impl<E: std::error::Error + Send + Sync + 'static> From<E> for Failure {
     }
 }
 
-/// An error and its sources on one line, with the remedies of each [`MessageError`] or [`ComposeError`] among them.
+/// An error and its sources on one line, with the remedies of each of them.
 ///
 /// Of those that are contexts of `anyhow`, only the outermost counts: it gives no access to the others.
 pub fn error_message(error: &Error) -> Message {
-    let mut message = failure::message(error.as_ref());
+    let mut message = berth_sdk::error_message(error.as_ref());
     if let Some(MessageError(context)) = error.downcast_ref() {
         message.adopt(context);
     }
@@ -154,7 +153,7 @@ pub(crate) fn from_container_code(code: i64) -> u8 {
 #[cfg(test)]
 mod tests {
     use berth_wire::message;
-    use berth_wire::message::Remedy;
+    use berth_wire::message::{Remedies, Remedy};
 
     use super::*;
 
@@ -173,7 +172,7 @@ mod tests {
     fn errors_map_to_exit_codes() {
         let engine_error = |message: &str| SdkError::Engine {
             status: 400,
-            message: message.to_owned(),
+            message: message.into(),
         };
         assert_eq!(
             start_failure(engine_error(r#"exec: "x": executable file not found in $PATH"#)).code,
@@ -187,6 +186,7 @@ mod tests {
             message: "Key not found".to_owned(),
             cause: "/nope".to_owned(),
             index: 3,
+            remedies: Remedies::default(),
         };
         let missing = store_failure(missing);
         assert_eq!(missing.code, 4);

@@ -63,8 +63,8 @@ impl Progress {
     /// the messages with a `stream` or `aux` field.
     pub(crate) async fn follow(&mut self, mut messages: LineStream) -> Result<Vec<ProgressMessage>, Failure> {
         let mut kept = Vec::new();
-        while let Some(message) = messages.next_progress().await? {
-            if let Some(error) = message.error {
+        while let Some(message) = messages.next::<ProgressMessage>().await? {
+            if let Some(error) = message.failure() {
                 self.finish();
                 return Err(Failure::usage(error));
             }

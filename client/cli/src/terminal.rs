@@ -89,13 +89,9 @@ pub(crate) fn as_single_line(message: Message) -> Message {
 }
 
 /// A message as [`Message::lay_out`] shows it, with commands that reach what this one has reached.
-///
-/// Its text may quote a server's error, whose remedies the SDK has kept.
 #[must_use]
 pub fn laid_out(message: impl Into<Message>) -> String {
-    let mut message = message.into();
-    message.add_remedies(&berth_sdk::advice::recent_remedies());
-    message.lay_out(&crate::advice::complete)
+    message.into().lay_out(&crate::advice::complete)
 }
 
 /// Prints a line to stderr without a prefix. Write errors are ignored.

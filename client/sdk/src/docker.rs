@@ -22,9 +22,10 @@ use std::path::Path;
 use std::time::Duration;
 
 use berth_wire::docker::{
-    ContainerInspect, ContainerSummary, CreateRequest, CreateResponse, ErrorBody, SystemInfo, VersionInfo, WaitResponse,
+    ContainerInspect, ContainerSummary, CreateRequest, CreateResponse, SystemInfo, VersionInfo, WaitResponse,
 };
 use berth_wire::logs::KeptFilter;
+use berth_wire::message::Message;
 use bytes::Bytes;
 use http::header::{self, HeaderValue};
 use http::{Method, Response, StatusCode};
@@ -36,7 +37,6 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::io::{AsyncRead, AsyncReadExt};
 
-use crate::advice;
 use crate::endpoints::Endpoint;
 use crate::error::SdkError;
 use crate::etcd::Query;
@@ -80,7 +80,7 @@ impl PendingExit {
         let reply = self.transport.collect(self.response).await?;
         let waited: WaitResponse = parse_json(&self.transport, &reply)?;
         match waited.error.filter(|error| !error.message.is_empty()) {
-            Some(error) => Err(engine_error(reply.status, error.message, &reply.body)),
+            Some(error) => Err(engine_error(reply.status, error.message.into())),
             None => Ok(waited.status_code),
         }
     }
@@ -507,18 +507,14 @@ fn check_status(transport: &Transport, reply: &Answer) -> Result<(), SdkError> {
     if reply.status.is_success() || reply.status == StatusCode::NOT_MODIFIED {
         return Ok(());
     }
-    let message = serde_json::from_slice::<ErrorBody>(&reply.body)
-        .map(|body| body.message)
-        .unwrap_or_else(|_| reply.text().trim().to_owned());
+    let message = serde_json::from_slice(&reply.body).unwrap_or_else(|_| Message::from(reply.text().trim()));
     if message.is_empty() {
         return Err(transport.unexpected_response_error(reply));
     }
-    Err(engine_error(reply.status, message, &reply.body))
+    Err(engine_error(reply.status, message))
 }
 
-/// The error for an engine's `message`, which is a field of the JSON document `body`.
-fn engine_error(status: StatusCode, message: String, body: &[u8]) -> SdkError {
-    advice::remember_error(&message, body);
+fn engine_error(status: StatusCode, message: Message) -> SdkError {
     SdkError::Engine {
         status: status.as_u16(),
         message,

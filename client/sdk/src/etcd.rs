@@ -21,7 +21,6 @@ use http::header::{AUTHORIZATION, HeaderName, HeaderValue};
 use http::{Method, StatusCode};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 
-use crate::advice;
 use crate::endpoints::{Endpoint, EndpointError, parse_endpoints};
 use crate::error::SdkError;
 use crate::pool::DEFAULT_IDLE_TIMEOUT;
@@ -394,17 +393,7 @@ impl EtcdClient {
     /// Converts an unsuccessful response into an error.
     fn parse_error(&self, reply: &Answer) -> SdkError {
         match serde_json::from_slice::<ErrorBody>(&reply.body) {
-            Ok(error) => {
-                // The message is etcd's fixed text for the code, so any advice is in the cause.
-                advice::remember_error(&error.cause, &reply.body);
-                SdkError::Store {
-                    status: reply.status.as_u16(),
-                    code: error.error_code,
-                    message: error.message,
-                    cause: error.cause,
-                    index: error.index,
-                }
-            }
+            Ok(body) => SdkError::from_store_response(reply.status.as_u16(), body),
             Err(_) => self.unexpected_response_error(reply),
         }
     }

@@ -4,8 +4,6 @@
 //! which by default opens a new connection per request.
 #![forbid(unsafe_code)]
 
-#[doc(hidden)]
-pub mod advice;
 mod console;
 mod docker;
 mod endpoints;
@@ -25,7 +23,7 @@ pub use docker::{
     ListOptions, LogsOptions, NetworkOptions, PendingExit, PullOptions, WaitCondition,
 };
 pub use endpoints::{Endpoint, EndpointError, parse_endpoints};
-pub use error::SdkError;
+pub use error::{SdkError, error_message};
 pub use etcd::{
     BackupStream, DeleteOptions, EtcdClient, EventStream, Failures, GetOptions, KeyAnswer, KeysCall, MembersError,
     SetOptions, V3Error, V3Stream, WatchOptions, key_path, query_of,

@@ -4,7 +4,7 @@ use std::io;
 use std::pin::Pin;
 use std::time::Duration;
 
-use berth_wire::docker::{Frame, FrameDecoder, ProgressMessage, Stream};
+use berth_wire::docker::{Frame, FrameDecoder, Stream};
 use bytes::{Bytes, BytesMut};
 use http::Response;
 use http_body_util::BodyExt;
@@ -14,8 +14,6 @@ use hyper_util::rt::TokioIo;
 use serde::de::DeserializeOwned;
 use tokio::io::{AsyncReadExt, AsyncWrite, ReadHalf, WriteHalf};
 use tokio::time::{Instant, timeout_at};
-
-use crate::advice;
 
 /// Read buffer size for an attached stream.
 const READ_SIZE: usize = 32 * 1024;
@@ -207,19 +205,6 @@ impl LineStream {
             None => Ok(None),
             Some(line) => berth_wire::json::from_str(&line).map(Some).map_err(io::Error::other),
         }
-    }
-
-    /// Like [`Self::next`] for a progress stream. The remedies of its error are kept, as those of an `SdkError` are.
-    #[doc(hidden)]
-    pub async fn next_progress(&mut self) -> io::Result<Option<ProgressMessage>> {
-        let Some(line) = self.next_line().await? else {
-            return Ok(None);
-        };
-        let message: ProgressMessage = berth_wire::json::from_str(&line).map_err(io::Error::other)?;
-        if let Some(error) = &message.error {
-            advice::remember_error(error, line.as_bytes());
-        }
-        Ok(Some(message))
     }
 }
 

@@ -124,7 +124,7 @@ async fn members_and_member_errors_are_parsed() {
     assert_eq!((members.len(), members[0].client_urls[0].as_str()), (1, "http://c:1"));
     let refused = client.remove_member("z/z").await.expect_err("an error");
     assert!(
-        matches!(&refused, MembersError::Refused { status: 404, message } if message.contains("zz")),
+        matches!(&refused, MembersError::Refused { status: 404, message } if message.text().contains("zz")),
         "{refused}"
     );
     let requests = served.await.expect("requests");

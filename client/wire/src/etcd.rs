@@ -2,6 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::message::Remedies;
+
 /// The result of a read or write, or a watch event.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
@@ -67,6 +69,9 @@ pub struct ErrorBody {
     pub cause: String,
     /// The store's index at the time of the error.
     pub index: u64,
+    /// The commands that the cause advises. etcd has no such field.
+    #[serde(skip_serializing_if = "Remedies::is_empty")]
+    pub remedies: Remedies,
 }
 
 /// The response to `/version`.

@@ -80,12 +80,15 @@ pub fn chain(error: &(dyn Error + 'static)) -> String {
 }
 
 /// Like [`chain`], with the cause and the remedies of each [`MessageError`] among the errors.
-#[doc(hidden)]
+///
+/// A chain that may hold the error of a request needs `berth_sdk::error_message`, which knows those too.
 #[must_use]
 pub fn message(error: &(dyn Error + 'static)) -> Message {
     let mut message = Message::default();
     for error in std::iter::successors(Some(error), |error| (*error).source()) {
-        if let Some(MessageError(inner)) = error.downcast_ref() {
+        // The sources of an `io::Error` begin after the error that it wraps.
+        let wrapped = error.downcast_ref().and_then(io::Error::get_ref);
+        if let Some(MessageError(inner)) = wrapped.map_or(error.downcast_ref(), |wrapped| wrapped.downcast_ref()) {
             message.adopt(inner);
         }
     }

@@ -23,7 +23,7 @@ use std::ops::Deref;
 use serde::{Deserialize, Serialize};
 
 pub use layout::WIDTH;
-pub use remedy::Remedy;
+pub use remedy::{Remedies, Remedy};
 pub use spelling::closest_name;
 
 /// Builds a [`Message`] as `format!` builds a string. Each positional argument is a [`Fragment`], and hands its

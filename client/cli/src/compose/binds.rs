@@ -427,7 +427,10 @@ pub(super) async fn before_down(client: &EngineClient, project: &str, state: &Pr
         return Some(stored);
     };
     if let Err(error) = store(client, project, &record, is_cluster).await {
-        print_diagnostic(format!("warning: cannot record where the project's data is: {error}"));
+        print_diagnostic(message!(
+            "warning: cannot record where the project's data is: {}",
+            error
+        ));
         return None;
     }
     Some(record)
@@ -443,7 +446,10 @@ pub(super) async fn retire(client: &EngineClient, project: &str, state: &Project
         ..record.clone()
     };
     if let Err(error) = store(client, project, &retired, state.stack.is_cluster_socket).await {
-        print_diagnostic(format!("warning: cannot record that the project is removed: {error}"));
+        print_diagnostic(message!(
+            "warning: cannot record that the project is removed: {}",
+            error
+        ));
     }
 }
 

@@ -69,7 +69,7 @@ impl ProjectContext {
             && !state.plain.has_service_containers()
         {
             // The project may be a stack on other hosts, which must not look empty.
-            return Err(Failure::usage(error.chain()));
+            return Err(Failure::usage(error.as_ref()));
         }
         if state.stack.is_cluster_socket && !state.stack.exists() && !state.plain.has_service_containers() {
             state.stack.refuse_docker_stack(&self.name)?;

@@ -210,7 +210,7 @@ async fn report_remaining_volumes(
             )),
             // The cluster remembers a lost volume until it is removed, and so does a host whose disk is missing.
             Err(_) => match context.client.remove_volume(name, false).await {
-                Err(error) if error.engine_status() != Some(404) => print_diagnostic(format!("warning: {error}")),
+                Err(error) if error.engine_status() != Some(404) => print_diagnostic(message!("warning: {}", error)),
                 Ok(()) | Err(_) => {}
             },
             Ok(_) => {}

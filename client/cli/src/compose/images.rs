@@ -12,6 +12,7 @@ use berth_wire::docker::{ImageInspect, ProgressMessage};
 use berth_wire::labels::COMPOSE_BUILT_FOR_LABEL;
 use berth_wire::maps::CollectMap as _;
 use berth_wire::message;
+use berth_wire::message::MessageError;
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 use tokio::sync::mpsc;
@@ -542,9 +543,9 @@ async fn pull_one(
     };
     let failed = |error: anyhow::Error| Failure::new(FAILED, error.context(format!("image {image}")));
     let mut messages = client.pull(&options).await.map_err(|error| failed(error.into()))?;
-    while let Some(mut message) = messages.next_progress().await? {
-        if let Some(error) = message.error {
-            return Err(failed(anyhow::Error::msg(error)));
+    while let Some(mut message) = messages.next::<ProgressMessage>().await? {
+        if let Some(error) = message.failure() {
+            return Err(failed(MessageError(error).into()));
         }
         message.id = Some(match &message.id {
             Some(id) => format!("{image} {id}"),

@@ -14,6 +14,7 @@ use berth_archive::{IgnoreRules, LocalSystem, PackMode, decode_text, end_archive
 use berth_registry::{Registries, RegistryOptions, encode_map_header};
 use berth_sdk::{BuildOptions, EngineClient, LineStream};
 use berth_wire::build_context::MAX_DOCKERFILE_BYTES;
+use berth_wire::docker::ProgressMessage;
 use berth_wire::maps::CollectMap as _;
 use berth_wire::message::MessageError;
 use serde::Deserialize;
@@ -167,11 +168,11 @@ struct BuiltImage {
 /// Streams the build output and returns the image ID.
 async fn show_progress(mut lines: LineStream, quiet: bool) -> Result<String, Failure> {
     let mut id = None;
-    while let Some(message) = lines.next_progress().await? {
-        if let Some(error) = message.error {
+    while let Some(message) = lines.next::<ProgressMessage>().await? {
+        if let Some(error) = message.failure() {
             let code = message.error_detail.and_then(|detail| detail.code);
             let code = code.and_then(|code| u8::try_from(code).ok()).filter(|code| *code != 0);
-            let error = MessageError(error.into());
+            let error = MessageError(error);
             return Err(Failure::new(code.unwrap_or(FAILED), error));
         }
         if let Some(Ok(image)) = message.aux.as_ref().map(BuiltImage::deserialize) {

@@ -163,7 +163,7 @@ pub(crate) async fn for_each_name(
             // Stop on a connection error: the remaining names would fail too.
             Err(error) if error.is_connection() => return Err(error.into()),
             Err(error) => {
-                print_diagnostic(error.chain());
+                print_diagnostic(&error);
                 code = exit::FAILED;
             }
         }

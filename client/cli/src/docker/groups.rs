@@ -209,7 +209,7 @@ async fn inspect(
             Ok(document) => documents.push(document?),
             Err(error) if error.engine_status().is_none() => return Err(error.into()),
             Err(error) => {
-                print_diagnostic(error.chain());
+                print_diagnostic(&error);
                 code = exit::FAILED;
             }
         }

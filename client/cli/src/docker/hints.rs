@@ -35,11 +35,11 @@ const MAC_HINT: &str = "Berth's servers run only on Linux. Name a host with -H s
 const INSUFFICIENT_CREDENTIALS: &str = "Insufficient credentials";
 
 /// Appends the hint to an error of the store that consists only of its cause.
-pub fn with_user_hint(cause: &str) -> Message {
-    if cause == INSUFFICIENT_CREDENTIALS {
-        message!("{cause}: {}", user_hint())
+pub fn with_user_hint(cause: &Message) -> Message {
+    if cause.text() == INSUFFICIENT_CREDENTIALS {
+        message!("{}: {}", cause, user_hint())
     } else {
-        Message::from(cause)
+        cause.clone()
     }
 }
 
@@ -86,12 +86,12 @@ fn connection_error_hint(error: &SdkError, system: LocalSystem) -> Option<String
         return Some("for another host, set BERTH_ACCESS_HOST and read the grant's env again".to_owned());
     }
 
-    if let SdkError::NoEndpoint(texts) = error {
-        let is_not_listening = |text: &String| NOT_LISTENING_SUFFIXES.iter().any(|end| text.ends_with(end));
-        let is_local = |text: &String| LOOPBACK_NAMES.iter().any(|name| text.contains(name));
-        let is_on_mac = system == LocalSystem::MacOs && texts.iter().all(is_local);
+    if let SdkError::NoEndpoint(errors) = error {
+        let is_not_listening = |error: &Message| NOT_LISTENING_SUFFIXES.iter().any(|end| error.text().ends_with(end));
+        let is_local = |error: &Message| LOOPBACK_NAMES.iter().any(|name| error.text().contains(name));
+        let is_on_mac = system == LocalSystem::MacOs && errors.iter().all(is_local);
         let hint = if is_on_mac { MAC_HINT } else { STORE_HINT };
-        return texts.iter().all(is_not_listening).then(|| hint.to_owned());
+        return errors.iter().all(is_not_listening).then(|| hint.to_owned());
     }
 
     let SdkError::Connect { endpoint, source } = error else {
@@ -185,9 +185,8 @@ mod tests {
         assert!(hinted_text(ErrorKind::ConnectionRefused, "http://127.0.0.1:2379").ends_with(STORE_HINT));
         let late = hinted_text(ErrorKind::TimedOut, "tcp://127.0.0.1:1");
         assert!(!late.contains("running"), "{late}");
-        let store = |text: &str| {
-            with_hint_on(LocalSystem::Linux, &SdkError::NoEndpoint(vec![text.to_owned()]).into()).into_text()
-        };
+        let store =
+            |text: &str| with_hint_on(LocalSystem::Linux, &SdkError::NoEndpoint(vec![text.into()]).into()).into_text();
         assert!(store("a: connection refused").contains("`berth store`"));
         assert!(!store("a did not respond within 5 s").contains("`berth store`"));
     }
@@ -207,7 +206,7 @@ mod tests {
         assert!(advises_host(refused("http://127.0.0.1:2379")));
         assert!(!advises_host(refused("tcp://host.example:2375")));
 
-        let no_store = |host| SdkError::NoEndpoint(vec![format!("http://{host}:2379: connection refused")]);
+        let no_store = |host| SdkError::NoEndpoint(vec![format!("http://{host}:2379: connection refused").into()]);
         assert!(advises_host(no_store("127.0.0.1")));
         assert!(!advises_host(no_store("host.example")));
     }

@@ -129,7 +129,7 @@ pub(crate) async fn remove(global: &GlobalFlags, args: RmiArgs) -> Outcome {
             },
             Err(error) if error.is_connection() => return Err(error.into()),
             Err(error) => {
-                print_diagnostic(error.chain());
+                print_diagnostic(&error);
                 code = exit::FAILED;
             }
         }

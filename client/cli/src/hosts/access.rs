@@ -40,7 +40,7 @@ pub(super) async fn run(global: &GlobalFlags, command: AccessCommand) -> Outcome
 
 fn explain_missing_route(failure: Failure) -> Failure {
     match failure.sdk_error() {
-        Some(SdkError::Engine { status: 404, message }) if message.contains("page not found") => Failure::usage(
+        Some(SdkError::Engine { status: 404, message }) if message.text().contains("page not found") => Failure::usage(
             "this daemon has no `berth access`: it needs `berth serve` of this version, so upgrade and restart it"
                 .to_owned(),
         ),

@@ -134,24 +134,16 @@ fn parse_reply(response: &Answer) -> LockApiReply {
         _ if response.status.is_server_error() && number.is_none_or(|number| number >= FIRST_RAFT_ERROR) => {
             LockApiReply::Unavailable(text)
         }
-        _ => LockApiReply::Rejected(Failure::new(STORE_ERROR, anyhow::Error::msg(format_error_body(text)))),
+        _ => LockApiReply::Rejected(Failure::new(STORE_ERROR, rejection_error(response.status, text))),
     }
 }
 
-/// Formats an error body for display. Authentication and parameter errors arrive as JSON.
-fn format_error_body(text: String) -> String {
-    let Ok(document) = berth_wire::json::from_str::<ErrorBody>(&text) else {
-        return text;
-    };
-    berth_sdk::advice::remember_error(&document.cause, text.as_bytes());
-    let store_error = SdkError::Store {
-        status: 0,
-        code: document.error_code,
-        message: document.message,
-        cause: document.cause,
-        index: document.index,
-    };
-    store_error.to_string()
+/// The error in a response's body. Authentication and parameter errors arrive as JSON.
+fn rejection_error(status: StatusCode, text: String) -> anyhow::Error {
+    match berth_wire::json::from_str::<ErrorBody>(&text) {
+        Ok(body) => SdkError::from_store_response(status.as_u16(), body).into(),
+        Err(_) => anyhow::Error::msg(text),
+    }
 }
 
 impl LockApiReply {

@@ -12,7 +12,7 @@ use std::time::Duration;
 use anyhow::{Context as _, anyhow};
 use berth_futures::boxed;
 use berth_wire::message;
-use berth_wire::message::Message;
+use berth_wire::message::{Message, MessageError};
 use tokio::net::UnixStream;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::sync::oneshot;
@@ -162,12 +162,9 @@ async fn relay(mut stream: Stream, (api, response): Request) {
             stream.relay(ours).await;
         }
         Err(error) => {
-            // The stream's protocol carries only a text, and so does the SDK's error. A grant is all that either end
-            // advises.
-            let mut message = Message::from(error.to_string());
-            message.add_remedies(&[crate::remedies::grant()]);
-            berth_sdk::advice::remember(&message);
-            drop(response.send(Err(error)));
+            // The stream's protocol carries only a text. A grant is all that its other end advises.
+            let message = Message::received(&error.to_string(), &[crate::remedies::grant()]);
+            drop(response.send(Err(io::Error::new(error.kind(), MessageError(message)))));
         }
     }
 }

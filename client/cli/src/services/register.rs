@@ -93,7 +93,7 @@ pub(crate) async fn run(session: &StoreSession, args: RegisterArgs) -> Outcome {
             failure = watch_health_and_file(&mut registry, args.file.as_deref()), if announcer.is_some() => {
                 // Report the error without exiting, so that the child command keeps running and stays registered.
                 if let Err(Failure { error: Some(error), .. }) = failure {
-                    print_diagnostic(format!("{error:#}"));
+                    print_diagnostic(crate::exit::error_message(&error));
                 }
             }
         }

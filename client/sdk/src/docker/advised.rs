@@ -14,7 +14,6 @@ use super::cluster_network::{network_path_call, network_report_call, set_network
 use super::hosts::{AUTHORITY_PATH, placements_path};
 use super::resources::update_call;
 use super::{EngineClient, check_status, create_call, get_call, inspect_path, parse_json};
-use crate::advice;
 use crate::error::SdkError;
 use crate::etcd::Query;
 use crate::transport::Call;
@@ -102,7 +101,7 @@ impl EngineClient {
         check_status(&self.transport, &reply)?;
         Ok(Advised {
             document: parse_json(&self.transport, &reply)?,
-            remedies: advice::remedies_in(&reply.body),
+            remedies: parse_json::<Advised<()>>(&self.transport, &reply)?.remedies,
         })
     }
 }

@@ -254,8 +254,8 @@ fn parse_import_result(transport: &Transport, reply: &Answer) -> Result<String, 
     for line in text.lines().map(str::trim).filter(|line| !line.is_empty()) {
         let message: ProgressMessage =
             berth_wire::json::from_str(line).map_err(|_| transport.unexpected_response_error(reply))?;
-        if let Some(message) = message.error {
-            return Err(engine_error(reply.status, message, line.as_bytes()));
+        if let Some(message) = message.failure() {
+            return Err(engine_error(reply.status, message));
         }
         id = message.status.or(id);
     }

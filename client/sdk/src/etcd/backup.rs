@@ -7,14 +7,12 @@ use berth_wire::message::Message;
 use bytes::Bytes;
 use http::{Method, StatusCode};
 use hyper::body::Incoming;
-use serde_json::json;
 use tokio::time::timeout;
 
 use super::{EtcdClient, OutgoingRequest};
-use crate::advice;
 use crate::error::SdkError;
 use crate::streams::next_chunk;
-use crate::transport::Answer;
+use crate::transport::{Answer, Transport};
 
 /// Timeout for the next backup chunk. The member produces chunks as fast as they are read.
 const CHUNK_TIMEOUT: Duration = Duration::from_secs(60);
@@ -73,7 +71,7 @@ impl EtcdClient {
                 });
             }
             match member.collect(response).await {
-                Ok(reply) => errors.push(member.unexpected_response_error(&set_remedies_aside(reply))),
+                Ok(reply) => errors.push(response_error(member, &reply)),
                 Err(error) => errors.push(error),
             }
         }
@@ -81,18 +79,18 @@ impl EtcdClient {
         if errors.len() == 1 {
             return Err(errors.remove(0));
         }
-        Err(SdkError::NoEndpoint(errors.iter().map(SdkError::chain).collect()))
+        Err(SdkError::NoEndpoint(errors.iter().map(Message::from).collect()))
     }
 }
 
-/// Remembers the remedies of a refusal, and leaves only its message in the body. An error quotes just the start of a
-/// body, which could otherwise end within the remedies.
-fn set_remedies_aside(mut reply: Answer) -> Answer {
-    if let Ok(refusal) = serde_json::from_slice::<Message>(&reply.body)
-        && !refusal.remedies().is_empty()
-    {
-        advice::remember(&refusal);
-        reply.body = json!({ "message": refusal.text() }).to_string().into();
+/// The error for a member's unsuccessful response.
+fn response_error(member: &Transport, reply: &Answer) -> SdkError {
+    match serde_json::from_slice::<Box<Message>>(&reply.body) {
+        Ok(message) if !message.is_empty() => SdkError::Refused {
+            endpoint: member.endpoint().clone(),
+            status: reply.status.as_u16(),
+            message,
+        },
+        Ok(_) | Err(_) => member.unexpected_response_error(reply),
     }
-    reply
 }

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 
+use berth_wire::message::Message;
 use http::Method;
 use percent_encoding::{AsciiSet, utf8_percent_encode};
 
@@ -63,10 +64,10 @@ impl Failures {
     /// Converts the per-member errors into one: the error that stopped failover, or else a list of all of them.
     #[must_use]
     pub fn into_error(mut self) -> SdkError {
-        let texts = self.errors.iter().map(SdkError::chain).collect();
+        let messages = self.errors.iter().map(Message::from).collect();
         match self.errors.pop() {
             Some(last) if self.stopped => last,
-            _ => SdkError::NoEndpoint(texts),
+            _ => SdkError::NoEndpoint(messages),
         }
     }
 }

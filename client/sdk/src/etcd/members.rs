@@ -3,12 +3,12 @@
 use std::sync::atomic::Ordering;
 
 use berth_wire::etcd::{Health, Member, MembersBody, Standing, StandingsBody};
+use berth_wire::message::Message;
 use http::Method;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
 use super::{EtcdClient, Failures, JSON_TYPE, OutgoingRequest};
-use crate::advice;
 use crate::endpoints::Endpoint;
 use crate::error::SdkError;
 use crate::transport::{Answer, Call, Transport};
@@ -17,12 +17,12 @@ use crate::transport::{Answer, Call, Transport};
 #[derive(Debug, thiserror::Error)]
 pub enum MembersError {
     /// The store rejected the request.
-    #[error("{message}")]
+    #[error("{}", .message.text())]
     Refused {
         /// The HTTP status.
         status: u16,
-        /// The store's error message.
-        message: String,
+        /// The store's message, with its remedies.
+        message: Message,
     },
     /// No member responded.
     #[error("no member of the store responded")]
@@ -33,12 +33,6 @@ impl From<Failures> for MembersError {
     fn from(failures: Failures) -> Self {
         Self::Unanswered(failures)
     }
-}
-
-/// The body of an error response.
-#[derive(Debug, Default, Deserialize)]
-struct MembersErrorBody {
-    message: String,
 }
 
 /// The `/health` response. The value is a string in etcd 2.x and 3.x, and a boolean in some proxies.
@@ -193,13 +187,12 @@ impl EtcdClient {
         if super::is_unavailable_status(reply.status) {
             return Err(self.unexpected_members_response(&reply));
         }
-        let error: MembersErrorBody = serde_json::from_slice(&reply.body).unwrap_or_else(|_| MembersErrorBody {
-            message: reply.text().trim().to_owned(),
-        });
-        advice::remember_error(&error.message, &reply.body);
+        let sent = serde_json::from_slice(&reply.body)
+            .ok()
+            .filter(|message: &Message| !message.is_empty());
         Err(MembersError::Refused {
             status: reply.status.as_u16(),
-            message: error.message,
+            message: sent.unwrap_or_else(|| reply.text().trim().into()),
         })
     }
 

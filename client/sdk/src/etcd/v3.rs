@@ -6,7 +6,6 @@ use http::{Method, StatusCode};
 use serde_json::Value;
 
 use super::{EtcdClient, Failures, JSON_TYPE, OutgoingRequest};
-use crate::advice;
 use crate::error::SdkError;
 use crate::streams::LineStream;
 use crate::transport::Transport;
@@ -170,8 +169,5 @@ fn parse_api_error(document: &Value) -> Option<V3Error> {
         .unwrap_or(document);
     let code = status.get("code").or(status.get("grpc_code"))?.as_i64()?;
     let message = status["message"].as_str()?.to_owned();
-
-    // A gRPC status has no field for remedies.
-    advice::remember_error(&message, b"{}");
     Some(V3Error::Status { code, message })
 }

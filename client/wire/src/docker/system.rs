@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use crate::message::{Message, Remedies};
+
 document! {
     /// The response to `/version`.
     pub struct VersionInfo {
@@ -209,6 +211,17 @@ pub struct ProgressMessage {
     /// Docker's `aux` field: a machine-readable result, such as the ID of a built image.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub aux: Option<serde_json::Value>,
+    /// The commands that the error advises. Docker has no such field.
+    #[serde(skip_serializing_if = "Remedies::is_empty")]
+    pub remedies: Remedies,
+}
+
+impl ProgressMessage {
+    /// The error with its remedies, if the operation failed.
+    #[must_use]
+    pub fn failure(&self) -> Option<Message> {
+        Some(self.remedies.message(self.error.as_ref()?))
+    }
 }
 
 /// Transfer progress. Both fields are omitted if unknown.

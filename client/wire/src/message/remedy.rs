@@ -1,8 +1,10 @@
 //! The commands that messages advise.
 
+use std::ops::Deref;
+
 use serde::{Deserialize, Serialize};
 
-use super::shell_word;
+use super::{Fragment, Message, shell_word};
 
 /// A command that removes the cause of a message. Words in capitals are for the reader to fill in.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -70,6 +72,57 @@ impl Remedy {
     /// The command as it stands in a message's text.
     pub(super) fn quoted(&self) -> String {
         format!("`{}`", self.command)
+    }
+}
+
+/// The remedies that a document's texts advise, each once. It is the document's field `remedies`.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(transparent)]
+pub struct Remedies(Vec<Remedy>);
+
+impl Remedies {
+    /// Whether no text advises a command.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Adds those of `remedies` that are new, such as those of a part of the document.
+    pub fn add(&mut self, remedies: &[Remedy]) {
+        for remedy in remedies {
+            if !self.0.contains(remedy) {
+                self.0.push(remedy.clone());
+            }
+        }
+    }
+
+    /// Keeps a fragment's remedies, and returns its text for a field of the document.
+    pub fn record_and_render(&mut self, fragment: impl Fragment) -> String {
+        let message = fragment.to_message();
+        self.add(message.remedies());
+        message.into_text()
+    }
+
+    /// One of the document's texts, with the remedies that it advises.
+    #[must_use]
+    pub fn message(&self, text: &str) -> Message {
+        Message::received(text, self)
+    }
+}
+
+impl From<&[Remedy]> for Remedies {
+    fn from(remedies: &[Remedy]) -> Self {
+        let mut all = Self::default();
+        all.add(remedies);
+        all
+    }
+}
+
+impl Deref for Remedies {
+    type Target = [Remedy];
+
+    fn deref(&self) -> &[Remedy] {
+        &self.0
     }
 }
 

@@ -3,7 +3,7 @@
 use berth_sdk::SdkError;
 use berth_services::error_codes::{FIRST_RAFT_ERROR, HISTORY_CLEARED, KEY_NOT_FOUND, UNAUTHORIZED};
 use berth_wire::etcd::ErrorBody;
-use berth_wire::message::{Message, Remedy};
+use berth_wire::message::Message;
 use bytes::Bytes;
 use http::header::{CONTENT_TYPE, RETRY_AFTER};
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
@@ -53,9 +53,6 @@ pub(crate) struct KeysError {
     /// A field of its own, because clients parse `message` and `cause`.
     #[serde(skip_serializing_if = "Option::is_none")]
     hint: Option<String>,
-    /// The commands that the cause advises.
-    #[serde(skip_serializing_if = "<[_]>::is_empty")]
-    remedies: Box<[Remedy]>,
 }
 
 impl KeysError {
@@ -64,13 +61,12 @@ impl KeysError {
             error_code,
             message: message.to_owned(),
             cause,
-            index: 0,
+            ..ErrorBody::default()
         };
         Self {
             status,
             body,
             hint: None,
-            remedies: Box::default(),
         }
     }
 
@@ -128,10 +124,9 @@ impl KeysError {
     pub(crate) fn denied(cause: impl Into<Message>) -> Self {
         let cause = cause.into();
         let message = "The request requires user authentication";
-        Self {
-            remedies: cause.remedies().into(),
-            ..Self::new(StatusCode::UNAUTHORIZED, UNAUTHORIZED, message, cause.into_text())
-        }
+        let mut error = Self::new(StatusCode::UNAUTHORIZED, UNAUTHORIZED, message, cause.text().to_owned());
+        error.body.remedies = cause.remedies().into();
+        error
     }
 
     pub(crate) fn over_limit(cause: String) -> Self {
@@ -176,10 +171,13 @@ impl From<SdkError> for KeysError {
             message,
             cause,
             index,
+            remedies,
         } = error
         {
             let status = StatusCode::from_u16(status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
-            return Self::new(status, code, &message, cause).at(index);
+            let mut error = Self::new(status, code, &message, cause).at(index);
+            error.body.remedies = remedies;
+            return error;
         }
         // The details name the store's addresses, which a container need not know.
         tracing::debug!(error = error.chain(), "a container's request failed");

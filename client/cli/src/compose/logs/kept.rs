@@ -10,6 +10,7 @@ use berth_sdk::{EngineClient, LogsOptions};
 use berth_wire::clock::parse_moment;
 use berth_wire::logs::{KeptEntry, KeptFilter, KeptLine};
 use berth_wire::maps::CollectMap as _;
+use berth_wire::message;
 use tokio::task::JoinSet;
 
 use super::{LogEvent, LogSource, Prefixes, format_line};
@@ -140,8 +141,9 @@ impl Reader {
                 if let Err(Failure { error: Some(error), .. }) =
                     logs.read(&service, &logs.filter, prefix_of, &sink).await
                 {
-                    print_warning(format!(
-                        "service {service}: cannot read the logs of its ended tasks: {error:#}"
+                    print_warning(message!(
+                        "service {service}: cannot read the logs of its ended tasks: {}",
+                        crate::exit::error_message(&error)
                     ));
                 }
                 true

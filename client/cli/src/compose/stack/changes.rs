@@ -231,7 +231,7 @@ async fn check_volume(client: &EngineClient, volume: &Volume) -> anyhow::Result<
     let message = match client.inspect_volume(name).await {
         Err(error) if error.engine_status() != Some(404) => message!(
             "{}. To deploy another service alone: {}",
-            error.chain(),
+            error,
             remedies::up_alone("SERVICE")
         ),
         Err(_) if volume.external => message!(

@@ -8,6 +8,7 @@ use berth_compose::stack::{DeployAction, ServicePlan, StackService, StackStatus}
 use berth_compose::{PullPolicy, Service, names};
 use berth_sdk::EngineClient;
 use berth_wire::docker::NetworkResource;
+use berth_wire::message;
 use berth_wire::order::{BuiltImage, Claim, Standing};
 use serde_json::json;
 
@@ -326,9 +327,9 @@ async fn restore_tags(client: &EngineClient, standing: &Standing, names: &BTreeS
             }
             let (repository, tag) = split_name_and_tag(&name);
             if let Err(error) = client.tag(&id, &repository, tag.as_deref().unwrap_or("latest")).await {
-                let cause = error.chain();
-                print_diagnostic(format!(
-                    "warning: image {name} is not that of the latest deploy: {cause}"
+                print_diagnostic(message!(
+                    "warning: image {name} is not that of the latest deploy: {}",
+                    error
                 ));
             }
         }));

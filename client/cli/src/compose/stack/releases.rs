@@ -162,7 +162,7 @@ impl Recording {
             Ok(response) => number = serde_json::from_value::<ReleaseNumber>(response)?.number,
             // A later `down` has deleted the release.
             Err(error) if overtaker.is_some() && calls::is_not_found(&error) => {}
-            Err(error) => print_diagnostic(format!("warning: release {number} stays unfinished: {}", error.chain())),
+            Err(error) => print_diagnostic(message!("warning: release {number} stays unfinished: {}", error)),
         }
 
         let list = fetch(client, project).await.ok().flatten().unwrap_or_default();

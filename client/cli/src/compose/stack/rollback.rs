@@ -70,9 +70,9 @@ pub(in crate::compose) async fn rollback(
     warn_of_unwell(&stack);
     for (name, id) in &plan.images {
         if let Err(error) = restore_tag(client, name, id).await {
-            print_diagnostic(format!(
+            print_diagnostic(message!(
                 "warning: image {name} is not that of release {number}: {}",
-                error.chain()
+                error
             ));
         }
     }

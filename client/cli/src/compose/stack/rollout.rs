@@ -227,7 +227,8 @@ impl DeployPlan<'_> {
             }
             Some(Write::Return(path)) => {
                 let response = self.client.post_value(path, &Value::Null).await;
-                let returned = serde_json::from_value::<ReturnedService>(response.map_err(|error| error.chain())?);
+                let returned =
+                    serde_json::from_value::<ReturnedService>(response.map_err(|error| Message::from(&error))?);
                 returned
                     .map(|ReturnedService { id }| Sent { id, kept_version: None })
                     .map_err(|error| error.to_string().into())
@@ -255,7 +256,7 @@ impl DeployPlan<'_> {
 
         let body = json!(spec);
         let response = self.client.post_value_with_credentials(&path, &body, login.as_deref());
-        let response = response.await.map_err(|error| error.chain())?;
+        let response = response.await.map_err(|error| Message::from(&error))?;
         let written: Advised<WrittenService> = serde_json::from_value(response).unwrap_or_default();
 
         for warning in written.warnings.iter().flatten() {

@@ -64,7 +64,7 @@ pub(crate) async fn restore(global: &GlobalFlags, args: VolumeRestoreArgs) -> Ou
     for restore in &mut plan.restores {
         restore.skips_space_check = args.skip_space_check;
         if let Err(error) = documents::submit(&client, RESTORES, restore).await {
-            print_diagnostic(error.chain());
+            print_diagnostic(&error);
             plan.errors.push(error.chain());
         }
     }
@@ -129,9 +129,9 @@ async fn follow(client: &EngineClient, plan_id: &str) -> Result<Vec<Advised<Rest
                     return Err(failure);
                 };
                 if last_advance.elapsed() > ERROR_TIMEOUT {
-                    return Err(Failure::usage(format!(
+                    return Err(Failure::usage(message!(
                         "cannot follow the restore, which may continue: {}",
-                        error.chain()
+                        error
                     )));
                 }
             }

@@ -9,7 +9,7 @@ use berth_wire::backups::{
 };
 use berth_wire::maps::CollectMap as _;
 use berth_wire::message;
-use berth_wire::message::Advised;
+use berth_wire::message::{Advised, Message};
 use berth_wire::operations::BackupOrder;
 
 use tokio::time::sleep;
@@ -129,10 +129,10 @@ async fn save(
         for (host, heard) in &mut last_heard {
             let path = format!("/berth/backups/jobs/{id}/{host}");
             let (updates, error) = match documents::get::<Vec<Advised<SaveStatus>>>(client, &path).await {
-                Ok(updates) => (updates, String::new()),
+                Ok(updates) => (updates, Message::default()),
                 Err(failure) if failure.engine_status() == Some(503) && heard.elapsed() < SILENCE_TIMEOUT => continue,
                 Err(failure) => match failure.sdk_error() {
-                    Some(error) => (Vec::new(), format!("no snapshot is confirmed: {}", error.chain())),
+                    Some(error) => (Vec::new(), message!("no snapshot is confirmed: {}", error)),
                     None => return Err(failure),
                 },
             };
@@ -143,8 +143,8 @@ async fn save(
                     status.document.state = update.state.clone();
                     status.remedies.clone_from(&update.remedies);
                 } else {
-                    status.document.state = SaveState::failed(&error);
-                    status.remedies = berth_sdk::advice::recent_remedies();
+                    status.document.state = SaveState::failed(error.text());
+                    status.remedies = error.remedies().to_vec();
                 }
                 show(progress, status);
             }

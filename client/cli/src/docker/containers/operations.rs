@@ -131,7 +131,7 @@ pub(crate) async fn wait(global: &GlobalFlags, args: WaitArgs) -> Outcome {
             },
             Err(error) if error.is_connection() => return Err(error.into()),
             Err(error) => {
-                print_diagnostic(error.chain());
+                print_diagnostic(&error);
                 code = exit::FAILED;
             }
         }

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use berth_sdk::{Attached, AttachedInput, EngineClient, RawConsole, SdkError, Size, stdin_is_terminal};
 use berth_wire::docker::DetachKeys;
+use berth_wire::message;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::oneshot;
@@ -107,7 +108,7 @@ impl AttachSession<'_> {
             return;
         };
         if let Err(error) = self.client.kill(id, Some(signal)).await {
-            print_diagnostic(format!("SIG{signal} did not reach the container: {error}"));
+            print_diagnostic(message!("SIG{signal} did not reach the container: {}", error));
         }
     }
 

@@ -67,6 +67,7 @@ pub(super) fn go_error_message(error: &SdkError) -> String {
         | SdkError::Broken { .. }
         | SdkError::NoEndpoint(_)
         | SdkError::Store { .. }
+        | SdkError::Refused { .. }
         | SdkError::Engine { .. }
         | SdkError::Unexpected { .. }
         | SdkError::TooLong { .. }

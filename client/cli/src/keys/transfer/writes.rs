@@ -52,14 +52,7 @@ async fn put_large_value(session: &StoreSession, line: &ExportLine, skip_existin
         message: response.status.to_string(),
         ..ErrorBody::default()
     });
-    berth_sdk::advice::remember_error(&error.cause, &response.body);
-    Err(SdkError::Store {
-        status: response.status.as_u16(),
-        code: error.error_code,
-        message: error.message,
-        cause: error.cause,
-        index: error.index,
-    })
+    Err(SdkError::from_store_response(response.status.as_u16(), error))
 }
 
 /// Creates a directory, or sets the TTL of an existing one unless `skip_existing` is set.

@@ -9,6 +9,7 @@ use berth_sdk::MembersError;
 use berth_wire::cluster::HostDocument;
 use berth_wire::etcd::Member;
 use berth_wire::ids::HostId;
+use berth_wire::message;
 use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -48,7 +49,7 @@ enum Promotion {
 fn membership_error(error: MembersError) -> ClusterError {
     match error {
         MembersError::Refused { message, .. } => {
-            ClusterError::unavailable(format!("the members of the cluster's store: {message}"))
+            ClusterError::unavailable(message!("the members of the cluster's store: {}", message))
         }
         MembersError::Unanswered(failures) => ClusterError::unavailable(format!(
             "the cluster's store has not confirmed the change of its members; the leader's log may say why: {}",

@@ -259,5 +259,5 @@ impl ClusterStore {
 }
 
 fn stalled_error() -> SdkError {
-    SdkError::NoEndpoint(vec!["this host does not receive the latest changes".to_owned()])
+    SdkError::NoEndpoint(vec!["this host does not receive the latest changes".into()])
 }

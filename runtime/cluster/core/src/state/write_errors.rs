@@ -133,6 +133,7 @@ mod tests {
             message: String::new(),
             cause: "the disk is full".to_owned(),
             index: 0,
+            remedies: berth_wire::message::Remedies::default(),
         };
         errors.record(&document_key("status", "a"), &error);
     }

@@ -5,7 +5,7 @@ use std::future::Future;
 use axum::body::Body;
 use berth_wire::docker::{ProgressError, ProgressMessage};
 use berth_wire::failure::{explained, with_full_host};
-use berth_wire::message::{Advised, Fragment};
+use berth_wire::message::Fragment;
 use bytes::Bytes;
 use futures_util::stream;
 use http::StatusCode;
@@ -68,9 +68,9 @@ pub(super) async fn stream_progress<E: Send + 'static>(
         };
         tracing::info!(failure = failure.text(), "image operation failed");
 
-        let last = Advised {
-            remedies: failure.remedies().to_vec(),
-            document: error_message(failure.into_text(), code),
+        let last = ProgressMessage {
+            remedies: failure.remedies().into(),
+            ..error_message(failure.into_text(), code)
         };
         Some((encode_json_lines(&[last]), None))
     });
