@@ -2,32 +2,16 @@
 
 use std::fs;
 
-use berth_harness::{Berth, Hosts, is_full_run, need_root, report_skip, run, until};
+use berth_harness::{Hosts, need_root, run, until};
 
-use crate::rolling_upgrade::{STACKS_COMMIT, build_commit};
 use crate::{TIMEOUT, berth, cluster_docker_cli, host_list};
 
 #[test]
 fn both_spellings_manage_a_cluster() {
-    check_both_spellings(&berth());
-}
-
-#[test]
-fn both_spellings_manage_a_released_daemon() {
-    if is_full_run() {
-        check_both_spellings(&build_commit(STACKS_COMMIT));
-    } else {
-        report_skip("only the full run builds older versions");
-    }
-}
-
-fn check_both_spellings(daemon: &Berth) {
     need_root();
-    let mut hosts = Hosts::start(daemon, 2);
-    hosts.set_binary(&berth());
+    let hosts = Hosts::start(&berth(), 2);
     check_creation(&hosts);
     check_changes(&hosts);
-    hosts.set_binary(daemon);
 }
 
 /// Makes each host the first of its own cluster.

@@ -5,11 +5,8 @@
 
 mod machine;
 
-use berth_harness::{is_full_run, report_skip};
-
 use self::machine::Step::{Boot, Do, Rename, Restart, Starts, Waits, Warns};
 use self::machine::perform;
-use crate::rolling_upgrade::{BACKUPS_COMMIT, DATA_MAP_COMMIT};
 
 macro_rules! rows {
     ($($name:ident: $($step:expr),+;)+) => {
@@ -110,7 +107,7 @@ mod starts {
 
         after_down_has_ended_the_mount_of_a_container:
             Do("share_remote_files; deploy \"data:/data, $SRV/remote:/remote\" \"$AFTER_MOUNTER\" \"$MOUNTER\""),
-            Restart(None),
+            Restart,
             Do("compose down; test ! -e remote/film; compose up -d; berth exec shop-db-1 cat /remote/film"),
             Starts("orders");
 
@@ -303,33 +300,5 @@ mod waits {
             Do("deploy data:/data; switch_backups_on; back_up; take_image $NOTES $VOLUMES; commit friday; back_up"),
             Boot("plug big $VOLUMES; revert"), Waits("older than its last snapshot"),
             Do("berth volume abandon shop_data"), Starts("orders");
-    }
-}
-
-#[test]
-fn an_upgrade_a_downgrade_and_an_upgrade_again_keep_the_notes_true() {
-    if !is_full_run() {
-        return report_skip("older versions, without BERTH_TEST_FULL=1");
-    }
-
-    for older in [DATA_MAP_COMMIT, BACKUPS_COMMIT] {
-        perform(&[
-            Restart(Some(older)),
-            Do(
-                "new big disk; mkdir tmp; mount -t tmpfs tmpfs tmp; deploy \"$SRV/disk/db:/data, $SRV/tmp/cache:/cache\"",
-            ),
-            Restart(None),
-            Do("wait_until_seen disk/db/rows"),
-            Boot("plug big disk"),
-            Starts("orders"),
-            // The data leaves its disk while the older version runs.
-            Restart(Some(older)),
-            Do("commit june"),
-            Boot("plug big old; rsync -a old/ disk"),
-            Starts("june"),
-            Restart(None),
-            Boot(""),
-            Starts("june"),
-        ]);
     }
 }

@@ -57,6 +57,7 @@ mod singletons;
 mod sites;
 mod socket;
 mod status;
+mod stored_data;
 mod surplus;
 mod terminal;
 mod view;

@@ -22,7 +22,6 @@ mod scripts;
 mod security;
 mod site;
 mod two_hosts;
-mod upgrade;
 mod warnings;
 
 use std::fs;

@@ -1,45 +1,23 @@
-//! Scripts that worked with 0.1.0, and must keep working. Each `…_script` uses only what that version had, and the full
-//! run also gives it to a build of it. Its test adds what the current version promises besides.
+//! Scripts that users have, and that must keep working. Each `…_script` is such a script, and its test adds what Berth
+//! promises besides.
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, chown};
 use std::path::PathBuf;
 
-use berth_harness::{Berth, CommandOutput, Hosts, Swarm, is_full_run, need_root, report_skip};
+use berth_harness::{CommandOutput, Swarm};
 use serde_json::json;
 
 use crate::network::{assert_prints, expect_eq};
-use crate::rolling_upgrade::{STACKS_COMMIT, build_commit};
 use crate::services::fixture::{Fixture, Task};
 use crate::volumes::drain;
-use crate::{berth, containers_running_on, expect_voters, schedule_only_on, wait_until_host_is_lost};
+use crate::{containers_running_on, schedule_only_on, start_cluster, wait_until_host_is_lost};
 
 /// The last arguments of `service create` for tasks that do nothing and stop at once.
 const IDLE: &str = "--stop-signal KILL app sleep 10000";
 
-fn start(berth: &Berth) -> Fixture {
-    need_root();
-    let hosts = Hosts::start(berth, 3);
-    // Right after a join, 0.1.0 can overlook that another host has a later image of the same name.
-    for index in [1, 2] {
-        hosts.docker(index)[0].ok(&["rmi", "app"]);
-    }
-    hosts.join_all();
-    expect_voters(&hosts, 3);
-    Fixture::new(Swarm::berth(hosts))
-}
-
-#[test]
-fn scripts_work_with_the_version_for_which_they_were_written() {
-    if !is_full_run() {
-        return report_skip("a build of 0.1.0, without BERTH_TEST_FULL=1");
-    }
-    let older = build_commit(STACKS_COMMIT);
-    container_commands_script(&start(&older));
-    rotation_script(&start(&older));
-    image_cleanup_script(&start(&older));
-    teardown_script(&mut start(&older));
-    drain_script(&start(&older));
+fn start() -> Fixture {
+    Fixture::new(Swarm::berth(start_cluster(3)))
 }
 
 /// Treats a replica like any container. Returns the tasks from before.
@@ -79,7 +57,7 @@ fn container_commands_script(cluster: &Fixture) -> Vec<Task> {
 
 #[test]
 fn running_task_takes_container_commands() {
-    let cluster = start(&berth());
+    let cluster = start();
     let tasks = container_commands_script(&cluster);
     for _ in 0..5 {
         let line = format!("restart -t 0 {}", tasks[0].container);
@@ -95,7 +73,7 @@ fn running_task_takes_container_commands() {
 
 #[test]
 fn task_that_stays_disconnected_from_its_network_is_replaced() {
-    let cluster = start(&berth());
+    let cluster = start();
     cluster.docker("network create -d overlay back").ok();
     let old = cluster.run_service("web", 1, &format!("--network back {IDLE}"));
 
@@ -138,7 +116,7 @@ fn rotation_script(cluster: &Fixture) {
 
 #[test]
 fn secret_and_config_can_be_removed_during_an_update_which_can_still_be_undone() {
-    let cluster = start(&berth());
+    let cluster = start();
     rotation_script(&cluster);
     cluster.docker("service rollback -d web").ok();
     expect_eq(|| read_files(&cluster), ["token1", "page1"]);
@@ -163,7 +141,7 @@ fn image_cleanup_script(cluster: &Fixture) -> String {
 
 #[test]
 fn image_of_a_service_loses_its_name_and_stays() {
-    let cluster = start(&berth());
+    let cluster = start();
     let id = image_cleanup_script(&cluster);
     cluster.docker(&format!("rmi {id}")).ok();
     cluster.docker("image prune -f").ok();
@@ -196,7 +174,7 @@ fn teardown_script(cluster: &mut Fixture) -> [CommandOutput; 2] {
 
 #[test]
 fn hosts_with_volumes_of_removed_services_go_with_a_warning() {
-    let mut cluster = start(&berth());
+    let mut cluster = start();
     let [removal, leave] = teardown_script(&mut cluster);
     assert_prints(&removal, 0, &["volume abandon data2 --on host2"]);
     assert_prints(&leave, 0, &["volume abandon data1 --on host1"]);
@@ -244,7 +222,7 @@ fn drain_script(cluster: &Fixture) -> PathBuf {
 
 #[test]
 fn volume_moves_to_a_host_that_lacks_an_empty_bind_source() {
-    let cluster = start(&berth());
+    let cluster = start();
     let created = fs::metadata(drain_script(&cluster)).unwrap();
     assert_eq!(
         (created.uid(), created.gid(), created.mode() & 0o7777),

@@ -21,46 +21,30 @@ use crate::{
     run_sleep_container, schedule_only_on, store_request,
 };
 
-/// The first Git commit that supports multi-host clusters (`berth up`).
-pub(crate) const FIRST_CLUSTER_COMMIT: &str = "425f5ddb1f4dbae00bd487e8deca0430664d3900";
+/// The Git commit of version 0.4.0, the only release with which this one shares a cluster.
+pub(crate) const PREVIOUS_RELEASE_COMMIT: &str = "d0c5dfc7";
 
-/// A released Git commit with the v3 API and the scheduler, but without services and encrypted backups.
-pub(crate) const RELEASE_COMMIT: &str = "d13e35b";
+/// Builds commit `$2` in directory `$1` with cargo `$3`. Of tests that ask at the same time, one builds.
+const BUILD_SCRIPT: &str = r#"mkdir -p "$1/source"; exec 9> "$1/lock"; flock 9
+    if [ -e "$1/berth" ]; then exit; fi
+    git archive "$2" | tar -xm -C "$1/source"; cd "$1/source"
+    CARGO_INCREMENTAL=0 "$3" build --quiet --locked --bin berth --target-dir target
+    mv target/debug/berth ..; cd ..; rm -r source"#;
 
-/// A Git commit with services, but without jobs, Compose stacks and volume moves.
-pub(crate) const SERVICES_V1_COMMIT: &str = "ebe6c2ac";
+/// Builds the previous release from this checkout's history, caching the result.
+pub(crate) fn previous_release() -> Berth {
+    let repository = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let directory = repository.join("target/older").join(PREVIOUS_RELEASE_COMMIT);
 
-/// The Git commit of version 0.1.0, with Compose stacks, schedules and volume moves.
-pub(crate) const STACKS_COMMIT: &str = "c8dbb102";
+    let mut build = Command::new("bash");
+    build
+        .args(["-eo", "pipefail", "-c", BUILD_SCRIPT, "bash"])
+        .arg(&directory)
+        .args([PREVIOUS_RELEASE_COMMIT, env!("CARGO")])
+        .current_dir(repository);
+    run(&mut build, Duration::from_secs(3_600)).ok();
 
-/// The Git commit of version 0.2.0, with backups and records of binds.
-pub(crate) const BACKUPS_COMMIT: &str = "64ab2f8d";
-
-/// The Git commit of version 0.3.0, with the hosts' notes about data.
-pub(crate) const DATA_MAP_COMMIT: &str = "d7cffbf0";
-
-/// Builds commit `$2` in directory `$1` with cargo `$3`. All commits share a target directory, so third-party crates
-/// are compiled once. Cargo tells their own sources apart only by time, hence the lock and `tar -m`.
-const BUILD_SCRIPT: &str = r#"mkdir -p "$1/target/debug"; exec 9> "$1/../lock"; flock 9
-    git archive "$2" | tar -xm -C "$1"; cd "$1"
-    CARGO_INCREMENTAL=0 "$3" build --quiet --locked --bin berth --target-dir ../build
-    cp ../build/debug/berth partial; mv partial target/debug/berth"#;
-
-/// Builds a commit from this checkout's history, caching the result.
-pub(crate) fn build_commit(commit: &str) -> Berth {
-    let dir = Path::new(env!("CARGO_MANIFEST_DIR"))
-        .join("target/older")
-        .join(&commit[..7]);
-    let program = dir.join("target/debug/berth");
-    if !program.exists() {
-        let mut build = Command::new("bash");
-        build.args(["-eo", "pipefail", "-c", BUILD_SCRIPT, "bash"]).arg(&dir);
-        build
-            .args([commit, env!("CARGO")])
-            .current_dir(env!("CARGO_MANIFEST_DIR"));
-        run(&mut build, Duration::from_secs(3_600)).ok();
-    }
-    Berth::new(program)
+    Berth::new(directory.join("berth"))
 }
 
 /// The store's address in each host's network namespace.
@@ -231,7 +215,7 @@ fn start_with_containers(version: &Berth, count: u8) -> Hosts {
 /// Restarts one host at a time with the current build, while clients write through all of them. Calls `check` with
 /// the index of each upgraded host.
 #[allow(clippy::print_stdout, reason = "the test's log records the size of the load")]
-fn upgrade_under_load(hosts: &mut Hosts, apis: &[Api], check: impl Fn(&Hosts, u8)) {
+fn upgrade_under_load(hosts: &mut Hosts, check: impl Fn(&Hosts, u8)) {
     let count = hosts.count();
     let containers = |hosts: &Hosts| {
         let format = "{{.State.Running}} {{.State.Pid}} {{.State.StartedAt}}";
@@ -241,8 +225,8 @@ fn upgrade_under_load(hosts: &mut Hosts, apis: &[Api], check: impl Fn(&Hosts, u8
     };
     let before = (containers(hosts), list_service_registrations(hosts, 0));
     let (mut writers, should_stop) = (Vec::new(), AtomicBool::new(false));
-    for api in apis {
-        writers.extend((0..count).map(|host_index| Writer::new(hosts, host_index, *api)));
+    for api in [Api::V2, Api::V3] {
+        writers.extend((0..count).map(|host_index| Writer::new(hosts, host_index, api)));
     }
     hosts.set_binary(&berth());
     std::thread::scope(|scope| {
@@ -287,12 +271,14 @@ fn upgrade_under_load(hosts: &mut Hosts, apis: &[Api], check: impl Fn(&Hosts, u8
 
 /// Upgrades a single host, a member with a gateway, and three members with two gateways. They also have placed
 /// containers, and must take backups and place more while their versions are mixed.
-fn upgrade_release_under_load(commit: &str) {
+#[test]
+fn previous_release_is_upgraded_under_load() {
     if !is_full_run() {
-        return report_skip(&format!("clusters of {commit}, without BERTH_TEST_FULL=1"));
+        return report_skip("clusters of the previous release, without BERTH_TEST_FULL=1");
     }
+
     for count in [1, 2, 5] {
-        let mut hosts = start_with_containers(&build_commit(commit), count);
+        let mut hosts = start_with_containers(&previous_release(), count);
         for host_index in 0..count {
             let (docker, name) = (cluster_docker_cli(&hosts, host_index), format!("placed{host_index}"));
             let place = || run_sleep_container(&docker, &name, "--restart always -p 8081:80");
@@ -301,13 +287,10 @@ fn upgrade_release_under_load(commit: &str) {
         }
         let processes = sleep_processes(&host_cgroup_patterns(&hosts, count));
         assert_eq!(processes.len(), 2 * usize::from(count));
-        upgrade_under_load(&mut hosts, &[Api::V2, Api::V3], |hosts, host_index| {
+        upgrade_under_load(&mut hosts, |hosts, host_index| {
             if host_index + 1 < count {
                 let file = hosts.path(host_index, "backup").display().to_string();
-                let backup = hosts.run_berth(0, &["backup", &file]);
-                backup.ok();
-                let has_warning = backup.stderr.contains("not encrypted");
-                assert_eq!(has_warning, commit == RELEASE_COMMIT, "{backup:?}");
+                hosts.run_berth(0, &["backup", &file]).ok();
             }
             for via in [0, count - 1] {
                 let docker = cluster_docker_cli(hosts, via);
@@ -325,28 +308,7 @@ fn upgrade_release_under_load(commit: &str) {
     }
 }
 
-/// Starts from the current build, or in the full run from the first with clusters, which has no v3 API.
 #[test]
-fn hosts_are_upgraded_under_load() {
-    let (version, count, apis) = if is_full_run() {
-        (build_commit(FIRST_CLUSTER_COMMIT), 5, &[Api::V2][..])
-    } else {
-        (berth(), 3, &[Api::V2, Api::V3][..])
-    };
-    upgrade_under_load(&mut start_with_containers(&version, count), apis, |_, _| ());
-}
-
-#[test]
-fn release_without_services_is_upgraded_under_load() {
-    upgrade_release_under_load(RELEASE_COMMIT);
-}
-
-#[test]
-fn version_0_1_0_is_upgraded_under_load() {
-    upgrade_release_under_load(STACKS_COMMIT);
-}
-
-#[test]
-fn version_0_2_0_is_upgraded_under_load() {
-    upgrade_release_under_load(BACKUPS_COMMIT);
+fn hosts_are_restarted_under_load() {
+    upgrade_under_load(&mut start_with_containers(&berth(), 3), |_, _| ());
 }

@@ -22,7 +22,6 @@ mod secrets;
 mod stacks;
 mod status;
 pub(crate) mod updates;
-mod versions;
 mod why;
 mod writers;
 

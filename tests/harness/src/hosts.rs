@@ -27,6 +27,8 @@ struct Host {
     disk: Option<Disk>,
     scratch: Scratch,
     process: Option<Process>,
+    /// The binary that it was last started with.
+    berth: Option<Berth>,
     /// Those of [`CLEANUP_FLAGS`] that it was last started with, and their values.
     cleanup_flags: Vec<String>,
 }
@@ -169,10 +171,16 @@ impl Hosts {
         self.host(index).scratch.name()
     }
 
-    /// The binary that the hosts run.
+    /// The binary with which hosts start.
     #[must_use]
     pub fn binary(&self) -> &Berth {
         &self.berth
+    }
+
+    /// The binary that a host was last started with, which is also its client.
+    #[must_use]
+    pub fn binary_of(&self, index: u8) -> &Berth {
+        self.host(index).berth.as_ref().unwrap()
     }
 
     fn start_all(berth: &Berth, flags: &[&[&str]], options: HostOptions) -> Self {
@@ -250,6 +258,18 @@ impl Hosts {
     /// # Panics
     /// If the host does not become ready.
     pub fn start_host_with(&mut self, index: u8, name: &str, flags: &[&str]) {
+        let log_offset = self.log(index).len();
+        self.launch_host(index, name, flags);
+
+        until(&format!("the engine of {name}"), START_TIMEOUT, || {
+            let text = self.log(index);
+            let ready = text.get(log_offset..).is_some_and(|text| text.contains("engine ready"));
+            ready.then_some(())
+        });
+    }
+
+    /// Like `start_host_with`, but does not wait for the host.
+    pub fn launch_host(&mut self, index: u8, name: &str, flags: &[&str]) {
         let scratch = &self.host(index).scratch;
         let resource_name = scratch.name();
         let shared = self.options.flags.iter().cloned();
@@ -279,21 +299,16 @@ impl Hosts {
             .env("PATH", self.search_path(index))
             .env("BERTH_TEST_PAUSE_DIR", scratch.join("pause"));
         let log = scratch.join("log");
-        let log_offset = std::fs::read(&log).map_or(0, |log| log.len());
         let process = self.lan.on_host(index, || Process::start(&mut command, &log));
         self.hosts[usize::from(index)].process = Some(process);
+        self.hosts[usize::from(index)].berth = Some(self.berth.clone());
         let for_cleanup = flags
             .windows(2)
             .filter(|pair| CLEANUP_FLAGS.contains(&pair[0].as_str()));
         self.hosts[usize::from(index)].cleanup_flags = for_cleanup.flatten().cloned().collect();
-        until(&format!("the engine of {name}"), START_TIMEOUT, || {
-            let text = self.log(index);
-            let ready = text.get(log_offset..).is_some_and(|text| text.contains("engine ready"));
-            ready.then_some(())
-        });
     }
 
-    /// Uses this binary for all later host starts and commands.
+    /// Uses this binary for all later host starts.
     pub fn set_binary(&mut self, berth: &Berth) {
         self.berth = berth.clone();
     }
@@ -389,7 +404,7 @@ impl Hosts {
     #[must_use]
     pub fn command(&self, index: u8, socket: &str, args: &[&str]) -> Command {
         let socket = format!("unix://{}", self.path(index, socket).display());
-        let mut command = self.berth.command(&[&["--host", &socket], args].concat());
+        let mut command = self.binary_of(index).command(&[&["--host", &socket], args].concat());
         command.env("PATH", self.search_path(index));
         command.env("BERTH_TEST_PAUSE_DIR", self.path(index, "pause"));
         command.envs(self.options.client_env.iter().cloned());

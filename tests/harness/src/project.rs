@@ -29,7 +29,7 @@ impl Project {
     #[must_use]
     pub fn new(hosts: &Hosts, name: &str, compose_file: &str) -> Self {
         let project = Self {
-            berth: hosts.binary().clone(),
+            berth: hosts.binary_of(0).clone(),
             socket_url: format!("unix://{}", hosts.path(0, "cluster.sock").display()),
             directory: hosts.path(0, "projects").join(name),
         };
@@ -53,13 +53,6 @@ impl Project {
         project.write("web/Dockerfile", WEB_DOCKERFILE);
         project.write("web/index.html", page);
         project
-    }
-
-    /// Runs the project's commands with another binary than that of the hosts.
-    #[must_use]
-    pub fn with_client(mut self, berth: &Berth) -> Self {
-        self.berth = berth.clone();
-        self
     }
 
     /// The path of a file of the project.

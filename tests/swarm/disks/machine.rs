@@ -5,7 +5,6 @@ use std::time::{Duration, Instant};
 
 use berth_harness::{Berth, FileSystem, Hosts, Repository, need_root, run, until};
 
-use crate::rolling_upgrade::build_commit;
 use crate::{TIMEOUT, berth};
 
 /// Timeout for a step's script, which may wait a minute for the host.
@@ -19,8 +18,8 @@ pub(super) enum Step {
     Boot(&'static str),
     /// The script runs while Berth does.
     Do(&'static str),
-    /// Berth restarts as this commit, or as the binary under test. Containers keep running.
-    Restart(Option<&'static str>),
+    /// Berth restarts. Containers keep running.
+    Restart,
     /// The host gets another name and address at its next boot.
     Rename,
     /// The database runs, with these rows.
@@ -66,9 +65,8 @@ impl Machine {
                 self.hosts.start_host(0, self.name);
             }
             Step::Do(script) => self.run_script(script),
-            Step::Restart(commit) => {
+            Step::Restart => {
                 assert!(self.hosts.process(0).stop().success());
-                self.hosts.set_binary(&commit.map_or_else(binary, build_commit));
                 self.hosts.start_host(0, self.name);
             }
             Step::Rename => {

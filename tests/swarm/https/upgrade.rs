@@ -1,8 +1,6 @@
-//! From 0.3.0 to this version and back under load, by the steps of `docs/operate/upgrade.md`.
+//! From the previous release to this one under load, by the steps of `docs/operate/upgrade.md`.
 
 use std::fs;
-use std::io::{self, ErrorKind};
-use std::net::Ipv4Addr;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -11,13 +9,12 @@ use berth_harness::{Berth, HostOptions, Hosts, Repository, eventually, is_full_r
 use super::load::Load;
 use super::site::LONG_TIMEOUT;
 use super::*;
+use crate::join::cluster_key_request;
 use crate::keys_socket::SOCKET;
 use crate::network::expect_healthy;
 use crate::network::sockets::Namespace;
 use crate::power::{boot, kill_host};
-use crate::rolling_upgrade::{
-    Api, DATA_MAP_COMMIT, StopOnDrop, Writer, assert_no_write_is_lost, build_commit, expect_progress,
-};
+use crate::rolling_upgrade::{Api, StopOnDrop, Writer, assert_no_write_is_lost, expect_progress, previous_release};
 use crate::services::fixture::Task;
 use crate::volumes::volume_path;
 use crate::{berth, expect_voters, host_list};
@@ -29,8 +26,8 @@ const HOSTS: [u8; 3] = [1, 0, 2];
 const HOME: u8 = 1;
 const VOLUME: &str = "shop_data";
 
-/// The highest format of `host.json` with which 0.3.0 starts.
-const MAX_HOST_FORMAT: u64 = 9;
+/// The highest format of `host.json` with which the previous release starts.
+const MAX_PREVIOUS_HOST_FORMAT: u64 = 10;
 
 /// Timeout for restic, which runs at low priority on a busy machine.
 const BACKUP_TIMEOUT: Duration = Duration::from_secs(240);
@@ -50,6 +47,11 @@ services:
     stop_signal: SIGKILL
     volumes: ['data:/data']
     deploy: {placement: {constraints: [node.hostname==host1]}, update_config: {monitor: 500ms}}
+  worker:
+    image: app
+    command: sleep 10000
+    stop_signal: SIGKILL
+    deploy: {replicas: 3, update_config: {monitor: 500ms}, rollback_config: {monitor: 500ms}}
 volumes:
   data:
 ";
@@ -76,7 +78,7 @@ impl Query {
         };
 
         let mut addresses = match self {
-            Self::Dns(name) => match resolve(from, name) {
+            Self::Dns(name) => match from.try_resolve(name, TIMEOUT) {
                 Ok(addresses) => Vec::from_iter(addresses.iter().map(ToString::to_string)),
                 Err(error) => vec![error.to_string()],
             },
@@ -86,14 +88,6 @@ impl Query {
         addresses.sort();
         addresses
     }
-}
-
-/// Waits for a name server, since 0.3.0 empties `resolv.conf` for an instant when it starts or stops.
-fn resolve(from: &Namespace, name: &str) -> io::Result<Vec<Ipv4Addr>> {
-    until("a name server", TIMEOUT, || match from.try_resolve(name, TIMEOUT) {
-        Err(error) if error.kind() == ErrorKind::UnexpectedEof => None,
-        result => Some(result),
-    })
 }
 
 /// A container that repeats a query, and must always get the same instance of each host.
@@ -188,7 +182,7 @@ impl Shop {
         shop
     }
 
-    /// The checkout of a release, with the client of the version that was installed last.
+    /// The checkout of a release, with the first host's client.
     fn project(&self, page: &str) -> Project {
         let journal = self.site.hosts().path(0, "journal");
         let file = COMPOSE_FILE.replace("RELEASE", page);
@@ -276,8 +270,11 @@ impl Shop {
         newest["id"].as_str().unwrap().to_owned()
     }
 
-    /// Restarts a host with the binary that was set last. Waits until all list it as ready, with `version`.
-    fn install(&mut self, host: u8, version: &str) {
+    /// Restarts a host with `binary`. Waits until all list it as ready, with that version.
+    fn install(&mut self, host: u8, binary: &Berth) {
+        let version = version_of(binary);
+        self.site.hosts_mut().set_binary(binary);
+
         let (old_proxy, name) = (self.site.proxy_pid(host), format!("host{host}"));
         assert!(self.site.hosts_mut().process(host).stop().success());
         self.site.hosts_mut().start_host(host, &name);
@@ -295,22 +292,11 @@ impl Shop {
         );
     }
 
-    /// The page's two checks before a downgrade.
-    fn assert_can_go_back(&self) {
-        for host in HOSTS {
-            let config = fs::read(self.site.hosts().path(host, "data/cluster/host.json")).unwrap();
-            let config: Value = serde_json::from_slice(&config).unwrap();
-            assert_eq!(config["format"], MAX_HOST_FORMAT);
-            assert!(!self.site.hosts().log(host).contains("omits old v2 events"));
-        }
-    }
-
-    /// Installs `binary` on one host at a time, under requests, lookups and writes. `page` is the deployed release.
+    /// Installs each binary on its host, under requests, lookups and writes. `page` is the deployed release.
     #[allow(clippy::print_stdout, reason = "the test's log records the size of the load")]
-    fn switch_under_load(&mut self, binary: &Berth, version: &str, page: &str, writers: &[Writer]) {
+    fn switch_under_load(&mut self, steps: &[(u8, &Berth)], page: &str, writers: &[Writer]) {
         let (lookups, before) = (self.lookups(), self.container_starts());
         let (mut load, should_stop) = (Load::start(&self.site, SHOP, &HOSTS), AtomicBool::new(false));
-        self.site.hosts_mut().set_binary(binary);
 
         std::thread::scope(|scope| {
             let _guard = StopOnDrop(&should_stop);
@@ -321,18 +307,11 @@ impl Shop {
                 scope.spawn(|| writer.write_until(&should_stop));
             }
 
-            for host in HOSTS {
-                let step = format!("the switch of host{host} to {version}");
-                self.install(host, version);
+            for &(host, binary) in steps {
+                let step = format!("the switch of host{host} to {}", version_of(binary));
+                self.install(host, binary);
                 expect_progress(writers);
                 self.expect_saved(&step);
-
-                // While one host has 0.3.0, nothing can close the way back for the others.
-                if host == HOSTS[0] {
-                    let protect = self.project(page).with_client(&berth()).compose("protect");
-                    protect.assert_fails("newer berth");
-                }
-                self.assert_can_go_back();
 
                 assert_eq!(load.assert_none_lost(&step), page);
                 let count: usize = lookups.iter().map(|lookup| lookup.assert_none_lost(&step)).sum();
@@ -341,11 +320,102 @@ impl Shop {
             }
         });
         assert_no_write_is_lost(self.site.hosts(), writers);
+    }
 
-        // The other version's client finds nothing to change.
-        self.project(page).compose("up -d").ok();
-        assert_eq!(self.container_starts(), before);
-        load.assert_none_lost(&format!("a deploy by {version}"));
+    /// Whether a host's `host.json` lets the previous release start.
+    fn can_go_back(&self, host: u8) -> bool {
+        let config = fs::read(self.site.hosts().path(host, "data/cluster/host.json")).unwrap();
+        let config: Value = serde_json::from_slice(&config).unwrap();
+        config["format"].as_u64().unwrap() <= MAX_PREVIOUS_HOST_FORMAT
+    }
+
+    /// The cluster's version, if it has been raised.
+    fn cluster_version(&self) -> Option<String> {
+        let response = cluster_key_request(self.site.hosts(), "GET", "version", "").json();
+        response["node"]["value"].as_str().map(str::to_owned)
+    }
+
+    /// Checks that a deploy is refused with these fragments, and changes nothing.
+    fn assert_deploy_is_refused(&self, fragments: &[&str]) {
+        let specs =
+            || ["shop_web", "shop_db", "shop_worker"].map(|name| self.site.cluster.inspect(name)["Spec"].take());
+        let before = specs();
+
+        let output = self.project("refused").compose("up -d");
+
+        for fragment in fragments {
+            output.assert_fails(fragment);
+        }
+        assert_eq!(specs(), before);
+        assert_eq!(self.cluster_version(), None);
+    }
+
+    /// Uses each command that needs no new cluster version, and leaves three workers.
+    fn operate_the_workers(&self) {
+        let (cluster, project) = (&self.site.cluster, self.project("first"));
+
+        project.compose("scale worker=2").ok();
+        let old = cluster.expect_running("shop_worker", 2);
+
+        cluster.update("shop_worker", "-d --env-add MIXED=yes").ok();
+        let updated = cluster.expect_replaced("shop_worker", &old);
+        cluster.expect_update_state("shop_worker", "completed");
+
+        cluster.docker("service rollback -d shop_worker").ok();
+        cluster.expect_replaced("shop_worker", &updated);
+        cluster.expect_update_state("shop_worker", "rollback_completed");
+
+        project.compose("stop worker").ok();
+        cluster.expect_running("shop_worker", 0);
+
+        project.compose("start worker").ok();
+        project.compose("scale worker=3").ok();
+        cluster.expect_running("shop_worker", 3);
+    }
+
+    /// The host that runs the scheduler.
+    fn scheduler(&self) -> u8 {
+        until("a scheduler", TIMEOUT, || {
+            let nodes = self.site.cluster.get("/nodes").json();
+            let leader = nodes
+                .as_array()?
+                .iter()
+                .find(|node| node["ManagerStatus"]["Leader"] == true)?;
+            let name = leader["Description"]["Hostname"].as_str()?;
+            name.trim_start_matches("host").parse().ok()
+        })
+    }
+
+    /// Restarts the scheduler's host until `host` has taken over.
+    fn make_scheduler(&mut self, host: u8) {
+        until(&format!("the scheduler on host{host}"), LONG_TIMEOUT, || {
+            let current = self.scheduler();
+            if current != host {
+                let binary = self.site.hosts().binary_of(current).clone();
+                self.install(current, &binary);
+            }
+            (current == host).then_some(())
+        });
+    }
+
+    /// Cuts the power of a host with a worker, and waits until the others run all three.
+    fn expect_failover_from(&mut self, host: u8) {
+        let is_on_host = |task: &Task| task.host == Some(host);
+        let old = self.site.cluster.expect_running("shop_worker", 3);
+        if !old.iter().any(is_on_host) {
+            self.site.cluster.update("shop_worker", "--force").ok();
+        }
+        self.site
+            .cluster
+            .expect_serving("shop_worker", |tasks| tasks.len() == 3 && tasks.iter().any(is_on_host));
+
+        kill_host(self.site.hosts_mut(), host);
+        self.site.hosts().kill_proxies(host);
+
+        self.site.cluster.expect_serving("shop_worker", |tasks| {
+            tasks.len() == 3 && !tasks.iter().any(is_on_host) && tasks.iter().all(Task::is_alive)
+        });
+        self.site.expect_page(0, SHOP, "first");
     }
 
     /// Runs a Compose command in the checkout of `page`, after which all hosts must serve that.
@@ -355,10 +425,10 @@ impl Shop {
         assert_eq!(load.assert_none_lost(line), page);
     }
 
-    /// Only a reboot replaces a host's keeper.
-    fn reboot(&mut self, host: u8) {
-        kill_host(self.site.hosts_mut(), host);
-        self.site.hosts().kill_proxies(host);
+    /// Starts a host that has lost its power, with the release that it had.
+    fn boot(&mut self, host: u8) {
+        let binary = self.site.hosts().binary_of(host).clone();
+        self.site.hosts_mut().set_binary(&binary);
         boot(self.site.hosts_mut(), host);
 
         for (service, count) in [("shop_web", 3), ("shop_db", 1)] {
@@ -366,7 +436,29 @@ impl Shop {
             self.site.cluster.expect_serving(service, runs);
         }
         expect_healthy(self.site.hosts());
+        self.site.expect_page(host, SHOP, "first");
         self.start_and_register(host);
+    }
+
+    /// Checks that `older` neither joins the cluster nor starts on one of its hosts.
+    fn assert_shuts_out(&mut self, older: &Berth) {
+        let join = self.site.berth("cluster token");
+        let hosts = self.site.hosts_mut();
+        hosts.set_binary(older);
+        let newcomer = hosts.add_host();
+
+        let arguments = Vec::from_iter(join.ok().split_whitespace().skip(1));
+        hosts.run_berth(newcomer, &arguments).assert_fails(&version_of(older));
+        assert_eq!(host_list(hosts, 0).len(), HOSTS.len());
+
+        assert!(hosts.process(2).stop().success());
+        hosts.launch_host(2, "host2", &[]);
+        assert!(!hosts.process(2).wait(TIMEOUT).success());
+        assert!(hosts.log(2).contains("newer berth"), "{}", hosts.log(2));
+
+        hosts.set_binary(&berth());
+        hosts.start_host(2, "host2");
+        expect_healthy(hosts);
     }
 
     /// Restores a snapshot over the volume, and returns its file.
@@ -396,39 +488,74 @@ impl Shop {
     }
 }
 
+fn version_of(binary: &Berth) -> String {
+    binary.run(&["--version"]).ok().split(' ').nth(1).unwrap().to_owned()
+}
+
 #[test]
-fn version_0_3_0_is_upgraded_and_restored_without_losing_a_request_or_lookup() {
+fn previous_release_is_upgraded_without_losing_a_request_or_lookup() {
     if !is_full_run() {
-        return report_skip("a cluster of 0.3.0, without BERTH_TEST_FULL=1");
+        return report_skip("a cluster of the previous release, without BERTH_TEST_FULL=1");
     }
-    let older = build_commit(DATA_MAP_COMMIT);
+    let (older, newer) = (previous_release(), berth());
     let mut shop = Shop::start(&older);
     let writers = [(0, Api::V2), (2, Api::V3)].map(|(host, api)| Writer::new(shop.site.hosts(), host, api));
 
-    shop.switch_under_load(&berth(), env!("CARGO_PKG_VERSION"), "first", &writers);
-
-    // This leaves 0.3.0 a keeper, tasks, registrations, a release and backups that it has not made.
-    shop.reboot(HOME);
-    shop.site.expect_page(HOME, SHOP, "first");
-    shop.release_under_load("up -d", "second");
-    shop.site.berth("set /saved-by newer").ok();
-    let volume_snapshot = shop.expect_saved("newer");
-    let cluster_snapshot = shop.back_up();
-    let file = shop.site.hosts().path(0, "store.backup").display().to_string();
-    shop.site.berth(&format!("backup {file}")).ok();
-
-    shop.switch_under_load(&older, "0.3.0", "second", &writers);
-
-    shop.release_under_load("rollback", "first");
     shop.site.berth("set /saved-by older").ok();
-    shop.back_up();
-    assert_eq!(shop.site.ca.order_count(), 1);
+    let volume_snapshot = shop.expect_saved("older");
+    let cluster_snapshot = shop.back_up();
 
-    assert_eq!(shop.restore(&volume_snapshot), "newer");
-    let store = shop.site.hosts().path(0, "data/restored");
-    shop.site
-        .berth(&format!("restore {file} --data-dir {}", store.display()))
-        .ok();
+    shop.switch_under_load(&[(1, &newer), (0, &newer)], "first", &writers);
+    shop.assert_deploy_is_refused(&["host2"]);
+    shop.operate_the_workers();
+
+    // The older release must read what the newer one has just written.
+    shop.switch_under_load(&[(0, &older)], "first", &writers);
+    shop.operate_the_workers();
+
+    // Until the first deploy, even the last host can go back.
+    let steps = [(0, &newer), (2, &newer), (2, &older), (2, &newer)];
+    shop.switch_under_load(&steps, "first", &writers);
+    assert_eq!(shop.cluster_version(), None);
+    assert_eq!(HOSTS.map(|host| shop.can_go_back(host)), [true; 3]);
+
+    let before = shop.container_starts();
+    shop.release_under_load("up -d", "first");
+    assert_eq!(shop.container_starts(), before);
+    assert_eq!(shop.cluster_version().as_deref(), Some("2"));
+    expect_eq(|| HOSTS.map(|host| shop.can_go_back(host)), [false; 3]);
+
+    shop.release_under_load("up -d", "second");
+    shop.release_under_load("rollback", "first");
+    assert_eq!(shop.site.ca.order_count(), 1);
+    shop.assert_shuts_out(&older);
+
+    shop.site.berth("set /saved-by newer").ok();
+    assert_eq!(shop.restore(&volume_snapshot), "older");
     let recovered = shop.recover(&cluster_snapshot);
-    assert_eq!(shop.site.berth_on(recovered, "get /saved-by").ok(), "newer");
+    assert_eq!(shop.site.berth_on(recovered, "get /saved-by").ok(), "older");
+}
+
+#[test]
+fn host_that_dies_during_an_upgrade_is_failed_over_by_either_release() {
+    if !is_full_run() {
+        return report_skip("a cluster of the previous release, without BERTH_TEST_FULL=1");
+    }
+    let mut shop = Shop::start(&previous_release());
+    shop.install(0, &berth());
+
+    // The newer scheduler replaces the tasks of an older host, and both releases run them.
+    shop.make_scheduler(0);
+    shop.expect_failover_from(2);
+    shop.assert_deploy_is_refused(&["host1", "host2", "berth hosts rm"]);
+    shop.boot(2);
+
+    // The older scheduler does so for a newer host.
+    shop.install(2, &berth());
+    shop.make_scheduler(1);
+    shop.expect_failover_from(2);
+    shop.boot(2);
+
+    shop.install(1, &berth());
+    shop.release_under_load("up -d", "second");
 }

@@ -1,12 +1,7 @@
 //! Switching the network on and off, leaving it, and hosts that stay out of it.
 
-use berth_harness::{is_full_run, report_skip};
-
-use super::examples::{compose, project_containers};
 use super::sockets::{assert_reachability, exchange};
 use super::*;
-use crate::put_key;
-use crate::rolling_upgrade::{RELEASE_COMMIT, build_commit};
 
 fn routing(hosts: &Hosts, index: u8) -> String {
     let script = "ip route; ip rule; ip -br link show type vxlan; ss -Hlun sport = :2377";
@@ -259,52 +254,6 @@ fn switching_and_leaving_restart_no_container() {
     run_shell_on_host(&hosts, 1, "ip route del 10.65.0.0/24");
     expect_healthy(&hosts);
     expect_direct(&run_on(&hosts, 0, "last0", ""), &run_on(&hosts, 1, "last1", ""));
-}
-
-#[test]
-fn upgraded_cluster_stays_off_and_an_old_host_works_as_before() {
-    if !is_full_run() {
-        return report_skip("hosts of the released version, without BERTH_TEST_FULL=1");
-    }
-    need_root();
-    let mut hosts = Hosts::start(&build_commit(RELEASE_COMMIT), 3);
-    hosts.join_all();
-    expect_voters(&hosts, 3);
-    let old = [0, 2].map(|index| run_on(&hosts, index, &format!("old{index}"), "-p 80:80"));
-    let before = routing(&hosts, 0);
-    hosts.set_binary(&berth());
-    for index in 0..2 {
-        assert!(hosts.process(index).stop().success());
-        hosts.start_host(index, &format!("host{index}"));
-        put_key(&hosts, index, "upgraded", "yes");
-    }
-    let up = berth_line(&hosts, 0, "up");
-    assert_prints(&expect_healthy(&hosts), 0, &["off"]);
-    assert_eq!(routing(&hosts, 0), before);
-
-    set_mode(&hosts, "encrypted").ok();
-    let (web, db) = (
-        run_on(&hosts, 0, "web", "--expose 80"),
-        run_on(&hosts, 1, "db", "-p 80:80"),
-    );
-    expect_direct(&web, &db);
-    expect_eq(|| web.resolve("old2.berth"), [host(&hosts, 2).address]);
-    expect_eq(|| old[1].resolve("db.berth"), [host(&hosts, 1).address]);
-    assert!(
-        old[1].resolve("web.berth").is_empty(),
-        "an old host cannot reach a block"
-    );
-    docker_on(&hosts, 0, "network create -d overlay red").assert_fails("host2");
-    compose(&hosts, true, "up -d");
-    let project = project_containers(&hosts, &[0, 1, 2]);
-    assert!(project.iter().all(|(index, _)| *index == project[0].0));
-
-    berth_line(&hosts, 2, "leave").ok();
-    docker_on(&hosts, 0, "network create -d overlay red").ok();
-    hosts
-        .run_berth(2, &["join", "--drop-keys", up.ok()])
-        .assert_fails("overlay");
-    assert!(old.iter().all(Namespace::is_running));
 }
 
 #[test]

@@ -1,7 +1,6 @@
-//! What a refused command offers instead. Two hosts begin with the released version.
+//! What a refused command offers instead.
 
 use super::*;
-use crate::rolling_upgrade::{STACKS_COMMIT, build_commit};
 
 const WEB_SERVICE: &str = "services:
   web:
@@ -17,9 +16,7 @@ fn no_row_is_lost_by_advised_alternatives() {
         return;
     }
     need_root();
-    let mut site = Site::deploy_at(Hosts::start(&build_commit(STACKS_COMMIT), 2), 2, 1);
-    // Not subject to `CASE`, since the others need the current version.
-    upgrade_the_older_host_first(&mut site);
+    let mut site = Site::deploy_at(Hosts::start(&berth(), 2), 2, 1);
     site.perform(constrain_the_host_after_adding_a_bind);
     site.perform(keep_or_rename_a_changed_network);
     site.perform(mount_the_volume_read_only);
@@ -33,23 +30,8 @@ fn no_row_is_lost_by_matching_another_host() {
         return;
     }
     need_root();
-    let mut site = Site::deploy_at(Hosts::start(&build_commit(STACKS_COMMIT), 2), 2, 0);
-    site.perform(choose_stop_first_or_upgrade);
+    let mut site = Site::deploy_at(Hosts::start(&berth(), 2), 2, 0);
     site.perform(match_the_prefix_and_keep_the_keys);
-}
-
-/// The older `host0` has the scheduler and the database.
-fn choose_stop_first_or_upgrade(site: &mut Site) {
-    let release = ("RELEASE: first", "RELEASE: later");
-    upgrade(site, 1);
-    site.edit(&[release]);
-    assert_mentions(&site.fails(1, UP), "upgrade it, choose the order stop-first");
-    site.edit(&[release, ("start-first", "stop-first")]);
-    site.ok(1, UP);
-    site.check();
-    upgrade(site, 0);
-    site.edit(&[]);
-    site.replace_task(UP);
 }
 
 fn match_the_prefix_and_keep_the_keys(site: &mut Site) {
@@ -66,29 +48,6 @@ fn match_the_prefix_and_keep_the_keys(site: &mut Site) {
     assert_mentions(&site.fails(1, "berth join"), "--keep-keys");
     site.ok(1, "berth join --keep-keys");
     assert_eq!(site.ok(0, "berth get --quorum /own"), "kept\n");
-}
-
-fn upgrade(site: &mut Site, index: u8) {
-    site.hosts.set_binary(&berth());
-    site.stop(index);
-    site.resume(index, &[]);
-    site.expect_ready();
-}
-
-fn upgrade_the_older_host_first(site: &mut Site) {
-    let prune = "berth -H cluster volume prune --all --force --filter node=host0";
-    let server = site.server_start();
-    upgrade(site, 1);
-    assert_mentions(&site.fails(1, prune), "upgrade it");
-    site.expect_message(1, "berth leave", "Upgrade host0 first");
-    upgrade(site, 0);
-    site.repeat(1, prune);
-    site.check();
-    assert_eq!(site.server_start(), server);
-    site.insist(1, "berth leave");
-    site.follow(1, &site.expect_waiting("berth join", &[1]), "berth join");
-    site.expect_ready();
-    site.check();
 }
 
 /// The bind would tie the service to `host0`, where Compose runs.

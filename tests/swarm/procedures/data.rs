@@ -1,14 +1,13 @@
 //! The check before every start (`docs/reference/data.md`): PostgreSQL waits where better data exists, and only there.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::Command;
 
 use berth_harness::{Disk, Repository, run, unmount_below};
 
 use super::disks::{DISK, expect_clone};
 use super::*;
-use crate::rolling_upgrade::{BACKUPS_COMMIT, build_commit};
-use crate::{TIMEOUT, run_shell_on_host};
+use crate::TIMEOUT;
 
 const PLAIN_PROJECT: &str = "volumes: {data: {}}
 services:
@@ -85,7 +84,7 @@ fn start_plain() -> Site {
     site
 }
 
-pub(super) fn switch_backups_on(site: &Site) -> Repository {
+fn switch_backups_on(site: &Site) -> Repository {
     let repository = Repository::empty();
     (0..site.count).for_each(|index| site.hosts.install_restic(index));
     site.ok(0, &format!("berth cluster set --backup-to {}", repository.arguments()));
@@ -325,74 +324,4 @@ fn docker_compose_at_a_local_socket_starts_no_second_database() {
     });
     site.check();
     site.replace_task("docker service update -q --no-resolve-image --force shop_db");
-}
-
-pub(super) fn container_starts(site: &Site) -> Vec<String> {
-    let script = |index| {
-        let docker = &site.hosts.docker(index)[0];
-        let ids = docker.ok(&["ps", "-aq"]);
-        let format = "{{.Name}} {{.State.Pid}} {{.State.StartedAt}} {{.State.Error}}";
-        Vec::from_iter(ids.lines().map(|id| docker.ok(&["inspect", "-f", format, id])))
-    };
-    (0..site.count).flat_map(script).collect()
-}
-
-fn line_count(path: &Path) -> usize {
-    fs::read_to_string(path).map_or(0, |text| text.lines().count())
-}
-
-#[test]
-fn upgrade_restarts_and_holds_back_no_user_of_data() {
-    if skips_slow_procedures() {
-        return;
-    }
-    need_root();
-    let hosts = Hosts::start(&build_commit(BACKUPS_COMMIT), 3);
-    hosts.join_all();
-    let mut site = Site::new(hosts, 3);
-    site.expect_ready();
-    let logs = site.hosts.path(2, "srv/logs");
-    run_shell_on_host(&site.hosts, 2, &format!("install -d -o 1000 {}", logs.display()));
-    let disk = SpareDisk::attach(&site, site.hosts.path(2, "srv"));
-    let writer = format!(
-        "services:
-  log:
-    image: postgres
-    command: [sh, -c, 'while echo line >> /logs/lines; do busybox usleep 100000; done']
-    stop_signal: SIGKILL
-    volumes: ['{}:/logs']
-    deploy: {{placement: {{constraints: [node.hostname==host2]}}, update_config: {{monitor: 500ms}}}}",
-        logs.display()
-    );
-    site.edit(&[
-        ("services:", &writer),
-        ("constraints: []", "constraints: [node.hostname==host1]"),
-    ]);
-    site.ok(0, UP);
-    site.ok(0, "docker run -d --name plain --restart always -v own:/data postgres");
-    site.check();
-    let _repository = switch_backups_on(&site);
-    site.repeat(0, "berth volume backup");
-    let before = container_starts(&site);
-
-    site.hosts.set_binary(&berth());
-    site.under_load(|site| {
-        for index in [1, 0, 2] {
-            site.stop(index);
-            site.resume(index, &[]);
-            site.expect_ready();
-            site.repeat(0, "berth volume backup");
-            assert_mentions(&site.ok(0, UP), "shop_db Unchanged");
-            assert_eq!(container_starts(site), before, "after host{index}");
-        }
-    });
-    site.replace_task("docker service update -q --no-resolve-image --force shop_db");
-    assert!((0..3).all(|index| !site.hosts.log(index).contains("waits for its data")));
-
-    // The new version has noted the disk of a container that the old one started.
-    disk.boot_without(&mut site, 2);
-    site.expect_message(0, "berth why shop_log", "which is not mounted");
-    disk.mount(&site);
-    let lines = line_count(&logs.join("lines"));
-    expect_that(|| line_count(&logs.join("lines")), |now| *now > lines);
 }

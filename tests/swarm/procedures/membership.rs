@@ -1,7 +1,7 @@
 //! The database's host goes and returns, as in `docs/operate/hosts.md`.
 
 use super::*;
-use crate::rolling_upgrade::{STACKS_COMMIT, build_commit};
+use crate::rolling_upgrade::previous_release;
 
 #[test]
 fn no_row_is_lost_when_the_host_returns() {
@@ -26,12 +26,12 @@ fn no_row_is_lost_when_the_host_returns_as_another() {
 }
 
 #[test]
-fn no_row_of_the_released_version_is_lost() {
+fn no_row_of_the_previous_release_is_lost() {
     if skips_slow_procedures() {
         return;
     }
     need_root();
-    let mut site = Site::deploy_on(Hosts::start(&build_commit(STACKS_COMMIT), 3));
+    let mut site = Site::deploy_on(Hosts::start(&previous_release(), 3));
     site.perform(upgrade_each_host);
     site.perform(leave_and_join);
 }

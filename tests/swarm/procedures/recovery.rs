@@ -6,7 +6,6 @@ use super::membership::rejoin;
 use super::moves::{drain_until, finish_moves, move_to_spare};
 use super::replacements::refill_the_volume;
 use super::*;
-use crate::rolling_upgrade::{STACKS_COMMIT, build_commit};
 
 #[test]
 fn no_row_is_lost_by_recoveries() {
@@ -28,17 +27,6 @@ fn no_row_is_lost_by_restores() {
     site.perform(restore_without_a_host_that_joined_since);
     site.perform(restore_during_a_move);
     site.perform(restore_a_stale_backup);
-}
-
-#[test]
-fn no_row_is_lost_by_removing_lost_older_hosts_together() {
-    if skips_slow_procedures() {
-        return;
-    }
-    need_root();
-    let mut site = Site::deploy_on(Hosts::start(&build_commit(STACKS_COMMIT), 3));
-    site.hosts.set_binary(&berth());
-    site.perform(recover_from_a_lost_majority);
 }
 
 #[test]

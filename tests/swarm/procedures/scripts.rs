@@ -8,7 +8,7 @@ use berth_harness::{LeakedResources, Scratch, import_small_postgres_image, run};
 
 use super::site::{message_of, report};
 use super::*;
-use crate::rolling_upgrade::{STACKS_COMMIT, build_commit};
+use crate::rolling_upgrade::{PREVIOUS_RELEASE_COMMIT, previous_release};
 
 /// Each takes a few minutes on an idle machine.
 const SCRIPT_TIMEOUT: Duration = Duration::from_secs(3_600);
@@ -73,8 +73,8 @@ fn run_script(name: &str, needs_image: bool) {
         .env_clear()
         .env("PATH", std::env::var_os("PATH").unwrap())
         .env("PROGRAM", berth().program())
-        .env("RELEASED", build_commit(STACKS_COMMIT).program())
-        .env("RELEASED_COMMIT", STACKS_COMMIT)
+        .env("RELEASED", previous_release().program())
+        .env("RELEASED_COMMIT", PREVIOUS_RELEASE_COMMIT)
         .env("IMAGE", image)
         .current_dir(work.path())
         .stdin(Stdio::null());

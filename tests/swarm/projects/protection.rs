@@ -3,11 +3,10 @@
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::PathBuf;
 
-use berth_harness::{Hosts, is_full_run, request_unix, run};
+use berth_harness::{Hosts, request_unix, run};
 
 use super::*;
 use crate::berth;
-use crate::rolling_upgrade::{DATA_MAP_COMMIT, build_commit};
 use crate::services::fixture::run_line;
 use crate::volumes::{drain, expect_old_copy, volume_path};
 
@@ -224,11 +223,6 @@ fn no_route_or_command_removes_a_volume_until_unprotect() {
     let services = SERVICE_REMOVALS.map(|(client, line)| (client, line, Protected::Fails));
     for (client, line, expected) in [&VOLUME_REMOVALS[..], &services, &OTHER_ATTEMPTS].concat() {
         shop.assert_withstands(client, line, expected);
-    }
-    if is_full_run() {
-        let file = std::fs::read_to_string(shop.project.path("compose.yaml")).unwrap();
-        let older = Project::new(shop.hosts(), "shop", &file).with_client(&build_commit(DATA_MAP_COMMIT));
-        older.compose("down -v").assert_fails("is protected");
     }
     shop.cluster.expect_kept("shop_db", &tasks);
     shop.cluster.expect_lines("volume ls -qf dangling=true", &[]);

@@ -2,7 +2,6 @@
 //! container writes to a ledger what it was started with.
 
 mod jobs;
-mod old_clients;
 mod oracle;
 mod random;
 

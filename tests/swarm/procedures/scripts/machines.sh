@@ -13,7 +13,7 @@ restart_from() {
 
 create_machines_of_the_released_version() {
     on a 'install /srv/released /usr/local/bin/berth; systemd-run -u berth -p Type=notify -p KillMode=process berth dev'
-    on a "berth load -i /srv/postgres.tar; cd /; berth up"
+    on a "berth load -i /srv/postgres.tar; berth cluster init"
     create b
     on a "sed -i 's/constraints: ../constraints: [engine.labels.storage==ssd]/' compose.yaml; $up"
     create c

@@ -30,7 +30,7 @@ expect_no_container() { on a '! grep -sx postgres /proc/[0-9]*/comm'; }
 
 install_the_released_package() {
     on a "$apt install /srv/old.deb; systemctl enable --now berth; berth load -i /srv/postgres.tar"
-    on a "(cd /; berth up); $up"
+    on a "berth cluster init; $up"
 }
 
 change_a_setting() {

@@ -1,4 +1,4 @@
-# Downgrades within a cluster, and the steps around an upgrade. The released version also stands for the early builds.
+# The way back to the previous release, and the steps around an upgrade.
 . "${BASH_SOURCE%/*}/systems.sh"
 down='berth -H cluster compose down'
 
@@ -22,14 +22,8 @@ roll() {
 
 expect_ready() { eventually on b 'berth ls --quorum /; [ $(berth hosts | grep -cw ready) = 2 ]'; }
 
-# keys PATH FLAG...: a request from the network of the database's container.
-keys() {
-    on a "nsenter -n -t \$(docker -H unix:///run/berth/berth.sock inspect -f {{.State.Pid}} \$(berth ps -q))" \
-        "curl -sS -m 20 http://127.0.0.12:2379/v2/keys$*"
-}
-
 run_the_released_version() {
-    for host in a b; do switch $host released dev; done
+    for host in a b; do switch $host released serve; done
     on a 'berth load -i /srv/postgres.tar; berth compose up -d'
 }
 
@@ -40,38 +34,27 @@ return_to_a_copy_of_the_data_directory() {
     on a berth compose start
     check
     on a 'berth compose stop; systemctl stop berth; rm -r /var/lib/berth; mv /var/lib/berth{.saved,}'
-    switch a released dev
+    switch a released serve
     on a 'berth load -i saved.tar; berth compose start'
     rows=$saved_rows
 }
 
 downgrade_a_cluster_without_services() {
-    token=$(on a 'cd /; berth up')
+    token=$(on a berth cluster init)
     on b "$token"
     roll berth serve a b
-    roll released dev a b
+    roll released serve a b
 }
 
 downgrade_before_the_last_host_is_upgraded() {
     on a "berth compose down; sed -i 's/constraints: ../constraints: [node.hostname==a]/' compose.yaml; $up"
     serving='a b'
     roll berth serve a
-    roll released dev a
-    # With start-first, the released version would run two servers on the volume.
-    cleanly_restarted on a "sed -i 's/RELEASE: first/RELEASE: second/; s/start-first/stop-first/' compose.yaml; $up"
+    roll released serve a
+    cleanly_restarted on a "sed -i 's/RELEASE: first/RELEASE: second/' compose.yaml; $up"
 }
 
-turn_on_container_access() {
-    roll berth serve a b
-    same "$(on a berth access containers)" off
-    eventually says 'access is off' keys /services/db
-    undisturbed eventually on a "$(advice 'berth access containers on')"
-    eventually says 5432 keys /services/db
-    says '"errorCode":110' keys /projects/shop/note -X PUT -d value=old
-    cleanly_restarted on a "$up --force-recreate"
-    eventually says '"action":"set"' keys /projects/shop/note -X PUT -d value=new
-    same "$(on b berth get --quorum /projects/shop/note)" new
-}
+upgrade_both_hosts() { roll berth serve a b; }
 
 rotate_the_token() {
     token=$(on a berth cluster token)
@@ -113,5 +96,5 @@ grant_a_separate_engine_its_permissions() {
 
 for host in a b; do create_host $host; done
 perform run_the_released_version return_to_a_copy_of_the_data_directory downgrade_a_cluster_without_services \
-    downgrade_before_the_last_host_is_upgraded turn_on_container_access rotate_the_token \
+    downgrade_before_the_last_host_is_upgraded upgrade_both_hosts rotate_the_token \
     stop_all_containers_and_use_the_single_label grant_a_separate_engine_its_permissions
