@@ -59,6 +59,7 @@ impl SdkError {
             | Self::TimedOut { .. }
             | Self::Broken { .. }
             | Self::NoEndpoint(_)
+            | Self::Refused { .. }
             | Self::Engine { .. }
             | Self::TooLong { .. }
             | Self::Unsendable { .. }
