@@ -165,9 +165,9 @@ fn check_changes(input: &[u8]) -> io::Result<()> {
         let change = match request {
             Request::Change(change) if is_confined(&change) => change,
             Request::Change(_) | Request::Select(_) | Request::Sync => continue,
-            Request::Verify { is_incremental } => {
+            Request::Verify => {
                 // Only a directory that has been left has a digest.
-                drop(volume.finish(&Control::default(), is_incremental));
+                drop(volume.finish());
                 break;
             }
         };

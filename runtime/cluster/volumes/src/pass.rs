@@ -14,7 +14,7 @@ use std::time::SystemTime;
 use crate::attributes::Attributes;
 use crate::contents::{ContentSender, SentContents};
 use crate::control::Control;
-use crate::digest::{Digest, digest_directory, digest_object, digest_tree, mismatch};
+use crate::digest::{Digest, digest_directory, digest_object, mismatch};
 use crate::protocol::Change;
 use crate::stamp::{Stamp, Stat, has_reliable_timestamps};
 use crate::walk::{Entry, Inode, Visit, Visitor, Walk, open_below};
@@ -70,12 +70,10 @@ impl SourceVolume {
         }
     }
 
-    /// Without `sends_tree`, only the contents of regular files are sent.
     pub(crate) fn send(
         &mut self,
         walk: &mut Walk<'_>,
         sender: &mut ContentSender<'_, impl Read + Write>,
-        sends_tree: bool,
     ) -> io::Result<()> {
         let root = self.root.clone();
         let mut pass = Pass {
@@ -86,7 +84,6 @@ impl SourceVolume {
             parents: Vec::new(),
             entered: 0,
             replaced: Vec::new(),
-            sends_tree,
             volume: &mut *self,
             sender: &mut *sender,
         };
@@ -100,11 +97,7 @@ impl SourceVolume {
     }
 
     /// The digest after the last pass. Fails if what has changed lately keeps changing without its users.
-    pub(crate) fn digest(&self, control: &Control, is_incremental: bool) -> io::Result<Vec<u8>> {
-        if !is_incremental {
-            let blocks_of = |inode: Inode| Some(self.objects.get(&inode)?.contents.as_ref()?.blocks.as_slice());
-            return digest_tree(&self.root, control, blocks_of);
-        }
+    pub(crate) fn digest(&self, control: &Control) -> io::Result<Vec<u8>> {
         let root = File::open(&self.root)?;
         for (path, stamp) in &self.sent_last {
             control.check()?;
@@ -132,7 +125,6 @@ struct Level {
 struct Pass<'a, 'b, S> {
     volume: &'a mut SourceVolume,
     sender: &'a mut ContentSender<'b, S>,
-    sends_tree: bool,
     current: Level,
     /// From the root to the parent of the current directory, each with the name of the next.
     parents: Vec<(Level, Name)>,
@@ -161,11 +153,9 @@ impl<S: Read + Write> Visitor for Pass<'_, '_, S> {
 
     fn visit(&mut self, visit: Visit, entry: &Entry<'_>) -> io::Result<()> {
         match visit {
-            Visit::Enter if self.sends_tree => self.enter(entry.name),
-            Visit::Leave if self.sends_tree => self.leave(entry),
-            Visit::Leaf if self.sends_tree => self.link(entry),
-            Visit::Leaf if entry.metadata.is_file() => self.send_object(entry).map(drop),
-            Visit::Enter | Visit::Leave | Visit::Leaf => Ok(()),
+            Visit::Enter => self.enter(entry.name),
+            Visit::Leave => self.leave(entry),
+            Visit::Leaf => self.link(entry),
         }
     }
 }
@@ -249,7 +239,7 @@ impl<S: Read + Write> Pass<'_, '_, S> {
         let object = sent.number;
         let is_settled = if let Some(contents) = &mut sent.contents {
             self.sender.send(entry, object, contents, now)?;
-            contents.is_settled && self.sends_tree
+            contents.is_settled
         } else {
             now.is_some_and(|now| stat.stamp.is_old_at(now))
         };

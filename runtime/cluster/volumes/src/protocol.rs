@@ -16,9 +16,8 @@ const MAX_FRAME_BYTES: usize = CHUNK_BYTES + 64;
 const BATCH_BYTES: usize = 128 << 10;
 const LENGTH_BYTES: usize = size_of::<u64>();
 
-/// The response to the offer from a receiver that takes names and attributes in every pass. An older one responds with
-/// nothing, takes them only in the last pass, and knows neither `Unlink` nor an incremental `Verify`.
-pub(crate) const INCREMENTAL: &[u8] = b"incremental";
+/// The response that accepts an offer.
+pub(crate) const ACCEPTED: &[u8] = b"incremental";
 
 /// What defines a volume, apart from its files.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -31,8 +30,7 @@ pub struct VolumeSettings {
     pub is_anonymous: bool,
     /// Whether it has driver options, which mount its files from elsewhere.
     pub has_options: bool,
-    /// Identifies its data: a move keeps the ID, and a restore or a re-creation makes a new one. An older host sends
-    /// none.
+    /// Identifies its data: a move keeps the ID, and a restore or a re-creation makes a new one.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub copy_id: String,
     /// The copy ID of the snapshot that it was restored from.
@@ -64,9 +62,7 @@ pub(crate) enum Request<'a> {
     /// Ends a live pass: makes it durable.
     Sync,
     /// Ends the last pass: makes it durable, and asks for the digest.
-    Verify {
-        is_incremental: bool,
-    },
+    Verify,
 }
 
 /// A change to the selected volume. An *object* is an inode other than a directory, under a number.
@@ -97,7 +93,7 @@ impl<'a> Request<'a> {
         match self {
             Self::Select(volume) => out.number(0).number(*volume as u64),
             Self::Sync => out.number(1),
-            Self::Verify { is_incremental } => out.number(if *is_incremental { 11 } else { 2 }),
+            Self::Verify => out.number(11),
             Self::Change(Change::Open { object, size }) => out.number(3).number(*object).number(*size),
             Self::Change(Change::Data { offset, bytes }) => out.number(4).number(*offset).bytes(bytes),
             Self::Change(Change::Hole { start, end }) => out.number(5).number(*start).number(*end),
@@ -112,13 +108,11 @@ impl<'a> Request<'a> {
         };
     }
 
-    /// The reverse of [`Self::encode`]. Hosts of different versions exchange these frames, so a request's number never
-    /// changes.
+    /// The reverse of [`Self::encode`]. A request's number is part of the protocol, and never changes.
     fn decode(mut fields: Decoder<'a>) -> io::Result<Self> {
         Ok(match fields.number::<u64>()? {
             0 => Self::Select(fields.number()?),
             1 => Self::Sync,
-            2 => Self::Verify { is_incremental: false },
 
             3 => Self::Change(Change::Open {
                 object: fields.number()?,
@@ -149,7 +143,7 @@ impl<'a> Request<'a> {
                 attributes: Attributes::decode(fields.bytes()?)?,
             }),
 
-            11 => Self::Verify { is_incremental: true },
+            11 => Self::Verify,
             12 => Self::Change(Change::Unlink { name: fields.bytes()? }),
             _ => return Err(protocol_error("unknown request")),
         })

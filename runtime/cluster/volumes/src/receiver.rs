@@ -8,7 +8,7 @@ use crate::blocks::BlockReader;
 use crate::control::Control;
 use crate::encoding::protocol_error;
 use crate::pause;
-use crate::protocol::{Change, Channel, INCREMENTAL, Offer, Request};
+use crate::protocol::{ACCEPTED, Change, Channel, Offer, Request};
 use crate::staging::StagedVolume;
 
 /// The disk is synced after this much data. Gigabytes at once would stall the store's log on the same disk.
@@ -69,7 +69,7 @@ impl<S: Read + Write> Receiver<S> {
             .map(StagedVolume::create)
             .collect::<io::Result<Vec<_>>>()?;
         let mut reader = BlockReader::new(self.offer.total_bytes);
-        self.channel.respond(&Ok(INCREMENTAL.to_vec()))?;
+        self.channel.respond(&Ok(ACCEPTED.to_vec()))?;
 
         let mut selected = 0;
         let mut unsynced_bytes = 0;
@@ -101,15 +101,15 @@ impl<S: Read + Write> Receiver<S> {
                     (self.check)(is_complete)?;
                     self.channel.respond(&Ok(Vec::new()))?;
                 }
-                Request::Verify { is_incremental } => return self.verify(&mut volumes, is_incremental),
+                Request::Verify => return self.verify(&mut volumes),
             }
         }
     }
 
-    fn verify(&mut self, volumes: &mut [StagedVolume], is_incremental: bool) -> io::Result<()> {
+    fn verify(&mut self, volumes: &mut [StagedVolume]) -> io::Result<()> {
         let mut digests = Vec::new();
         for volume in volumes.iter_mut() {
-            digests.extend(volume.finish(&self.control, is_incremental)?);
+            digests.extend(volume.finish()?);
         }
 
         pause::block_at("building", &self.control);

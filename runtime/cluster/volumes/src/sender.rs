@@ -11,7 +11,7 @@ use crate::contents::ContentSender;
 use crate::control::Control;
 use crate::digest::mismatch;
 use crate::pass::SourceVolume;
-use crate::protocol::{Channel, INCREMENTAL, Offer, Request};
+use crate::protocol::{Channel, Offer, Request};
 use crate::walk::{Entry, Visit, Walk, inode_of};
 
 /// After this many live passes the users stop, however much they still change.
@@ -29,8 +29,6 @@ pub struct Sender<S> {
     control: Arc<Control>,
     pub(crate) volumes: Vec<SourceVolume>,
     total_bytes: u64,
-    /// Whether the target has responded with [`INCREMENTAL`].
-    is_incremental: bool,
 }
 
 impl<S: Read + Write> Sender<S> {
@@ -43,7 +41,6 @@ impl<S: Read + Write> Sender<S> {
             control,
             volumes: roots.into_iter().map(SourceVolume::new).collect(),
             total_bytes,
-            is_incremental: false,
         })
     }
 
@@ -66,7 +63,8 @@ impl<S: Read + Write> Sender<S> {
 
     fn run_live_passes(&mut self, offer: &Offer) -> io::Result<()> {
         self.channel.send_offer(offer)?;
-        self.is_incremental = self.wait_for_response()? == INCREMENTAL;
+        self.wait_for_response()?;
+
         // There is always a second pass: it finds the files that the last one need not read.
         let mut previous = None;
         for _ in 0..MAX_LIVE_PASSES {
@@ -95,19 +93,18 @@ impl<S: Read + Write> Sender<S> {
         };
         for (index, volume) in self.volumes.iter_mut().enumerate() {
             sender.channel.send(&Request::Select(index))?;
-            volume.send(&mut walk, &mut sender, self.is_incremental || !is_live)?;
+            volume.send(&mut walk, &mut sender)?;
         }
         Ok(sender.sent_bytes)
     }
 
     pub(crate) fn verify(&mut self) -> io::Result<()> {
-        let is_incremental = self.is_incremental;
-        self.channel.send(&Request::Verify { is_incremental })?;
+        self.channel.send(&Request::Verify)?;
         // Both hosts compute their digests at the same time.
         self.channel.flush()?;
         let mut digests = Vec::new();
         for volume in &self.volumes {
-            digests.extend(volume.digest(&self.control, is_incremental)?);
+            digests.extend(volume.digest(&self.control)?);
         }
         if self.wait_for_response()? != digests {
             return Err(mismatch());

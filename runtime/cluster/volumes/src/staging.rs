@@ -12,12 +12,11 @@ use rustix::fs::{AtFlags, FallocateFlags, FileType, Mode, OFlags};
 
 use crate::attributes::Attributes;
 use crate::blocks::{Block, BlockReader};
-use crate::control::Control;
-use crate::digest::{Digest, digest_object, digest_tree};
+use crate::digest::{Digest, digest_object};
 use crate::encoding::protocol_error;
 use crate::protocol::Change;
 use crate::tree::Tree;
-use crate::walk::{Entry, Inode, MAX_ENTRIES, inode_of, open_handle};
+use crate::walk::{Entry, MAX_ENTRIES, open_handle};
 
 const OBJECTS_DIR: &str = "objects";
 /// The target's store and containers need space too. A copy that would leave less fails.
@@ -42,7 +41,7 @@ pub(crate) struct StagedVolume {
     root: PathBuf,
     tree: Tree,
     /// The regular files other than the open one, by object, with the hashes that were read back from them.
-    files: HashMap<u64, (Inode, Vec<Block>)>,
+    files: HashMap<u64, Vec<Block>>,
     open: Option<OpenFile>,
     /// Of each complete object, as it was read back.
     digests: HashMap<u64, Digest>,
@@ -92,14 +91,10 @@ impl StagedVolume {
     }
 
     /// Leaves only the tree, and returns its digest.
-    pub(crate) fn finish(&mut self, control: &Control, is_incremental: bool) -> io::Result<Vec<u8>> {
+    pub(crate) fn finish(&mut self) -> io::Result<Vec<u8>> {
         fs::remove_dir_all(self.root.with_file_name(OBJECTS_DIR))?;
-        if is_incremental {
-            let digest = self.digests.values().fold(self.tree.digest()?, |all, one| all ^ one);
-            return Ok(digest.to_be_bytes().to_vec());
-        }
-        let files: HashMap<Inode, Vec<Block>> = std::mem::take(&mut self.files).into_values().collect();
-        digest_tree(&self.root, control, |inode| files.get(&inode).map(Vec::as_slice))
+        let digest = self.digests.values().fold(self.tree.digest()?, |all, one| all ^ one);
+        Ok(digest.to_be_bytes().to_vec())
     }
 
     fn open_file(&mut self, object: u64, size: u64) -> io::Result<()> {
@@ -113,14 +108,12 @@ impl StagedVolume {
         // An object of another type is not in `files`, so this never opens a symlink or a device.
         flags.set(OFlags::CREATE | OFlags::EXCL, known.is_none());
         let file = File::from(rustix::fs::openat(&directory, &*name, flags, Mode::RUSR | Mode::WUSR)?);
-        let metadata = file.metadata()?;
-        if metadata.len() != size {
+        if file.metadata()?.len() != size {
             file.set_len(size)?;
         }
-        let (_, blocks) = known.unwrap_or_default();
+        let blocks = known.unwrap_or_default();
         self.open = Some(OpenFile {
             object,
-            inode: inode_of(&metadata),
             file,
             size,
             passed: Vec::new(),
@@ -134,7 +127,7 @@ impl StagedVolume {
             let mut blocks = open.passed;
             blocks.extend(open.ahead);
             blocks.shrink_to_fit();
-            self.files.insert(open.object, (open.inode, blocks));
+            self.files.insert(open.object, blocks);
         }
     }
 
@@ -146,7 +139,7 @@ impl StagedVolume {
         let handle = open_handle(&directory, &name)?;
         attributes.apply(&handle)?;
         let stored = Entry::new(b"", handle)?;
-        let blocks = self.files.get(&object).map(|(_, blocks)| blocks.as_slice());
+        let blocks = self.files.get(&object).map(Vec::as_slice);
         let digest = digest_object(object, &stored, Attributes::read(&stored)?, blocks.unwrap_or_default());
         self.digests.insert(object, digest);
         Ok(())
@@ -160,7 +153,6 @@ impl StagedVolume {
 /// A file that is being changed from its start to its end.
 struct OpenFile {
     object: u64,
-    inode: Inode,
     file: File,
     size: u64,
     /// Its blocks up to the last change.

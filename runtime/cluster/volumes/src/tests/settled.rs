@@ -18,12 +18,11 @@ fn wait_for_next_timestamp() {
 }
 
 /// Passes frames on, and returns the kinds of the requests after the last `Sync`.
-fn relay(sender: UnixStream, receiver: UnixStream, is_older: bool) -> io::Result<Vec<String>> {
+fn relay(sender: UnixStream, receiver: UnixStream) -> io::Result<Vec<String>> {
     let (mut sender, mut receiver, mut kinds) = (Channel::new(sender), Channel::new(receiver), Vec::new());
     receiver.send_offer(&sender.receive_offer()?)?;
     receiver.flush()?;
-    let response = receiver.receive_response()?;
-    sender.respond(&if is_older { Ok(Vec::new()) } else { response })?;
+    sender.respond(&receiver.receive_response()?)?;
     while let Ok(request) = sender.receive() {
         receiver.send(&request)?;
         match request {
@@ -32,12 +31,8 @@ fn relay(sender: UnixStream, receiver: UnixStream, is_older: bool) -> io::Result
                 kinds.extend(format!("{change:?}").split(' ').next().map(str::to_owned));
                 continue;
             }
-            Request::Sync => {
-                let is_contents = |kind: &String| ["Open", "Data", "Hole", "Remove"].contains(&kind.as_str());
-                assert!(!is_older || kinds.iter().all(is_contents), "{kinds:?}");
-                kinds.clear();
-            }
-            Request::Verify { is_incremental } => assert_ne!(is_incremental, is_older),
+            Request::Sync => kinds.clear(),
+            Request::Verify => {}
         }
         receiver.flush()?;
         sender.respond(&receiver.receive_response()?)?;
@@ -46,11 +41,11 @@ fn relay(sender: UnixStream, receiver: UnixStream, is_older: bool) -> io::Result
 }
 
 /// Runs the live passes and then `rest`. Returns the kinds of the changes that `rest` has sent.
-fn copy_settled(source: &Path, target: &Path, is_older: bool, rest: impl FnOnce(Sender<UnixStream>)) -> Vec<String> {
+fn copy_settled(source: &Path, target: &Path, rest: impl FnOnce(Sender<UnixStream>)) -> Vec<String> {
     let ((near, from), (to, far)) = (UnixStream::pair().unwrap(), UnixStream::pair().unwrap());
     std::thread::scope(|scope| {
         scope.spawn(move || Receiver::new(far, Arc::default())?.run(Ok(vec![target.to_owned()])));
-        let relayed = scope.spawn(move || relay(from, to, is_older));
+        let relayed = scope.spawn(move || relay(from, to));
         wait_for_next_timestamp();
         let mut sender = Sender::new(near, vec![source.to_owned()], Arc::default()).unwrap();
         sender.volumes[0].clock = Some(|| SystemTime::now() + MIN_SETTLED_AGE);
@@ -90,7 +85,7 @@ fn last_pass_sends_only_what_has_changed() {
     for (edit, expected) in cases {
         let ((_source, source), (_target, target)) = (volume(), volume());
         fill(&source);
-        let kinds = copy_settled(&source, &target, false, |sender| {
+        let kinds = copy_settled(&source, &target, |sender| {
             edit(&source).unwrap();
             sender.finish().unwrap();
         });
@@ -135,12 +130,12 @@ fn change_at_random(root: &Path, state: &mut u64) -> io::Result<()> {
 }
 
 #[test]
-fn random_changes_between_passes_reach_new_and_older_targets() {
+fn random_changes_between_passes_reach_the_target() {
     for seed in 0..40_u64 {
         let ((_source, source), (_target, target)) = (volume(), volume());
         fill(&source);
         let mut state = seed;
-        copy_settled(&source, &target, seed % 4 == 3, |mut sender| {
+        copy_settled(&source, &target, |mut sender| {
             for is_live in [true, true, true, false] {
                 for _ in 0..=seed {
                     drop(change_at_random(&source, &mut state));
@@ -159,7 +154,7 @@ fn read_of_a_settled_file_changes_its_access_time_on_the_target() {
     let ((_source, source), (_target, target)) = (volume(), volume());
     let times = FileTimes::new().set_accessed(UNIX_EPOCH + Duration::from_secs(1));
     write_file(&source.join("file"), 1).set_times(times).unwrap();
-    copy_settled(&source, &target, false, |sender| {
+    copy_settled(&source, &target, |sender| {
         fs::read(source.join("file")).unwrap();
         sender.finish().unwrap();
     });
@@ -172,7 +167,7 @@ fn other_programs_that_change_either_copy_fail_the_move() {
     for is_on_source in [true, false] {
         let ((_source, source), (_target, target)) = (volume(), volume());
         fill(&source);
-        copy_settled(&source, &target, false, |mut sender| {
+        copy_settled(&source, &target, |mut sender| {
             write_file(&source.join("b/b"), 1);
             sender.send_pass(false).unwrap();
             if is_on_source {
@@ -190,7 +185,7 @@ fn other_programs_that_change_either_copy_fail_the_move() {
 fn file_that_appears_behind_the_last_pass_fails_the_move() {
     let ((_source, source), (_target, target)) = (volume(), volume());
     fill(&source);
-    copy_settled(&source, &target, false, |mut sender| {
+    copy_settled(&source, &target, |mut sender| {
         sender.send_pass(false).unwrap();
         wait_for_next_timestamp();
         write_file(&source.join("a/a/new"), 1);
