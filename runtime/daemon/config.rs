@@ -433,7 +433,6 @@ pub(crate) fn host_settings(args: &ServeArgs) -> anyhow::Result<HostSettings> {
         labels: parse_host_labels(&args.label)?,
         replace_member_after: Duration::from_secs(args.replace_member_after),
         metrics_address: args.metrics_addr,
-        store_user: args.engine.store_username.clone(),
     })
 }
 

@@ -111,7 +111,7 @@ pub(super) async fn start_node(config: NodeConfig) -> anyhow::Result<Node> {
     if is_alone {
         let address = node.client_addrs().first().context("the store has no address")?;
         let store = berth_cluster::in_process_client(node.connector(), *address);
-        // An older version ignores the marker, and may have used the store since.
+        // After a crash, clients may have used the store while the marker was there.
         if is_new || KeyCount::read(&store, "").await == Ok(KeyCount::default()) {
             let written = store.set(CONTAINER_ACCESS_KEY, "on", &SetOptions::default()).await;
             written.context("turning container access on in the new store")?;

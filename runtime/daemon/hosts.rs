@@ -33,7 +33,6 @@ use tokio::net::TcpListener;
 use tokio::sync::watch;
 
 use crate::announcer_manager::AnnouncerManager;
-use crate::config;
 use crate::container_keys;
 use crate::local_engine::InProcessEngine;
 use crate::process_store::InProcessStore;
@@ -89,8 +88,6 @@ impl HostStore {
             .copied()
             .unwrap_or(DEFAULT_CLIENT_ADDRESS);
         let client = berth_cluster::in_process_client(Arc::clone(&process_store) as _, address);
-        // Only a member of an older version reads the password.
-        let client = config::with_credentials(client, host.store_user.as_deref());
 
         let settings = cluster_settings(host, &process_store.standalone_config()?, api, metrics.as_ref()).await?;
         let store = Arc::clone(&process_store) as Arc<dyn StoreControl>;

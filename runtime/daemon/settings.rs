@@ -53,8 +53,6 @@ pub(crate) struct HostSettings {
     pub(crate) labels: BTreeMap<String, String>,
     pub(crate) replace_member_after: Duration,
     pub(crate) metrics_address: Option<SocketAddr>,
-    /// `NAME:PASSWORD`.
-    pub(crate) store_user: Option<String>,
 }
 
 /// An engine, without its API.

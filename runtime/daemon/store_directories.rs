@@ -4,7 +4,7 @@
 //! |---|---|
 //! | `store` | the running store's data; on a host that only proxies, its standalone data from before joining |
 //! | `store.before-join` | the host's standalone data, saved while `store` holds a cluster member's data |
-//! | `store.is-member` | an empty marker that `store` holds a cluster member's data; a `store.before-join` without it is a leftover of an older version |
+//! | `store.is-member` | an empty marker that `store` holds a cluster member's data; a `store.before-join` without it is a leftover, and is never restored |
 //! | `store.left-N` | data that no store uses any more; only an operator removes it |
 
 use std::fs::{self, File};
@@ -118,7 +118,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn stale_data_from_an_older_version_is_not_restored() -> anyhow::Result<()> {
+    fn saved_data_without_the_marker_is_not_restored() -> anyhow::Result<()> {
         let directory = tempfile::tempdir()?;
         fs::create_dir_all(directory.path().join("store/own"))?;
         fs::create_dir_all(directory.path().join("store.before-join/obsolete"))?;

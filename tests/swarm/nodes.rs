@@ -35,7 +35,7 @@ fn lists_are_filtered_and_an_outdated_update_is_rejected() {
         assert_eq!(list(filter).ok(), names, "{filter}");
     }
     list("colour=red").assert_fails("invalid filter 'colour'");
-    assert_eq!(activate("1"), 200, "the only version of older builds");
+    assert_eq!(activate(&inspect("{{.Version.Index}}")), 200);
 
     let role = "{{.Spec.Role}} {{not .ManagerStatus}}";
     docker.ok(&["node", "demote", "host1"]);

@@ -22,8 +22,7 @@ type NetworkCreateRequests = BTreeMap<String, Value>;
 pub(super) struct ContainerChanges {
     /// Updatable fields of `HostConfig`.
     pub(super) host_config: Value,
-    /// The container's block I/O weight. It is stored outside `host_config` because older Berth versions
-    /// compare that object as a whole.
+    /// The container's block I/O weight.
     pub(super) blkio_weight: Option<Value>,
     /// Endpoint settings by network name.
     pub(super) endpoints: BTreeMap<String, EndpointBody>,

@@ -142,10 +142,7 @@ pub(crate) fn are_changes_reported(inspected: &ContainerInspect, observed: &Cont
         return false;
     };
 
-    // An older host reports no weight.
-    let has_weight = reported
-        .blkio_weight
-        .is_none_or(|weight| weight == inspected.host_config.blkio_weight);
+    let has_weight = reported.blkio_weight == Some(inspected.host_config.blkio_weight.into());
     let has_links = reported
         .links
         .is_none_or(|aliases| aliases.iter().eq(link_aliases(inspected)));
@@ -224,13 +221,12 @@ mod tests {
     }
 
     #[test]
-    fn blkio_weight_is_compared_only_if_the_host_reports_it() {
+    fn changed_blkio_weight_must_be_reported() {
         let mut inspected = ContainerInspect::default();
-        let mut status = build_container_status(&inspected, &Request::default(), &BTreeMap::new());
+        let status = build_container_status(&inspected, &Request::default(), &BTreeMap::new());
         assert!(are_changes_reported(&inspected, &status));
+
         inspected.host_config.blkio_weight = 300;
         assert!(!are_changes_reported(&inspected, &status));
-        status.changes.as_object_mut().expect("fields").remove("blkio_weight");
-        assert!(are_changes_reported(&inspected, &status));
     }
 }

@@ -59,7 +59,7 @@ pub(super) async fn add_reasons(joined: &Arc<JoinedHost>, state: &State, report:
     reasons.truncate(MAX_REASONS);
 }
 
-/// `None` also if the host's version counts no reasons.
+/// `None` if the host does not respond in time.
 async fn ask_host(joined: &JoinedHost, host: &HostId) -> Option<Vec<ReasonReport>> {
     let request = joined.engines.get(host, LOCAL_PATH, REQUEST_TIMEOUT);
     let response = timeout(REQUEST_TIMEOUT, request).await.ok()?.ok()?;

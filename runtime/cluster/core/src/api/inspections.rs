@@ -28,7 +28,7 @@ async fn serve(State(cluster): State<Arc<Cluster>>, body: Bytes) -> ApiResult {
     json_response(&request.run(&cluster.engine_slot.wait().await).await)
 }
 
-/// Asks a host. The result is empty if that is down, or too old to know the route.
+/// Asks a host. The result is empty if that is down or fails.
 pub(super) async fn inspect_on(joined: &JoinedHost, host: &HostId, request: &InspectionRequest) -> Inspections {
     if request.volumes.is_empty() || !joined.store.snapshot().is_host_ready(host) {
         return Inspections::new();

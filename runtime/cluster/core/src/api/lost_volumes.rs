@@ -129,7 +129,7 @@ async fn find_host_with_evidence(
             is_check: true,
         };
         calls.spawn(async move {
-            // An error counts as no evidence: an older host lacks this route, and keeps no such records.
+            // A host that cannot be asked must not keep the others from giving the volume up.
             let has_evidence = send_step(&joined, &id, &check).await.unwrap_or(false);
             has_evidence.then_some(id)
         });

@@ -13,7 +13,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::node_filters::{self, MANAGER, WORKER};
-use super::placement::{LEGACY_NODE_VERSION, host_settings_version};
+use super::placement::host_settings_version;
 use super::{ApiResult, BoolQueryParam, InCluster, json_response, parse, parse_filters};
 use crate::cluster::Cluster;
 use crate::error::ClusterError;
@@ -167,10 +167,8 @@ pub(super) async fn update(
         has_new_availability
     };
 
-    // An older host reports `LEGACY_NODE_VERSION` for every node. Skip the version check for a client that sends it.
-    let version = query.version.filter(|version| *version > LEGACY_NODE_VERSION);
     let host = HostId::new(&row.host.id);
-    json_response(&joined.store.change_settings(&host, version, apply).await?)
+    json_response(&joined.store.change_settings(&host, query.version, apply).await?)
 }
 
 /// A host as `docker node` shows it.

@@ -19,7 +19,7 @@ use berth_wire::maps::CollectMap as _;
 use berth_wire::message;
 use berth_wire::message::Message;
 use berth_wire::operations::Promoted;
-use http::{Method, StatusCode};
+use http::Method;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use tokio::task::JoinSet;
@@ -98,7 +98,6 @@ async fn promote(State(cluster): State<Arc<Cluster>>, Path(old_copy): Path<Strin
     if recorded.is_none() {
         notes.push("the cluster's store has not yet recorded where the volume is".into());
     }
-    // An older host responds without the ID, so there is nothing to record.
     if let Some(copy_id) = new_copy_id {
         notes.extend(record_promotion(&joined, &plan, &copy_id).await);
     }
@@ -218,15 +217,6 @@ async fn send_step(joined: &JoinedHost, host: &HostId, name: &str, step: Step) -
         .engines
         .send(host, Method::POST, &target, Some(&body), LOCAL_TIMEOUT)
         .await?;
-
-    // An older host lacks the route.
-    if response.status == StatusCode::NOT_FOUND {
-        let view = joined.store.snapshot();
-        let host = view.host_name(host);
-        return Err(ClusterError::conflict(format!(
-            "{host} cannot rename its volume {name}: upgrade berth there"
-        )));
-    }
     Ok(response.error_for_status()?.json().unwrap_or_default())
 }
 

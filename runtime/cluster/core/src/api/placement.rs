@@ -57,13 +57,10 @@ pub fn check_label(name: &str) -> Result<(), ClusterError> {
     )))
 }
 
-/// The `Version.Index` that older Berth releases report for every node. A node update with this version skips
-/// the version check.
-pub(super) const LEGACY_NODE_VERSION: u64 = 1;
-
 /// The version of a host's settings, reported as the node's `Version.Index` in Docker's API.
 pub(super) fn host_settings_version(view: &View, host: &HostId) -> u64 {
-    LEGACY_NODE_VERSION + view.settings.get(host).map_or(1, |settings| settings.index)
+    // Settings that were never written count as those of the first index.
+    1 + view.settings.get(host).map_or(1, |settings| settings.index)
 }
 
 impl ClusterStore {

@@ -19,6 +19,7 @@ use super::{Cluster, JoinedHost, startup_store_role};
 use crate::error::ClusterError;
 use crate::identity::duplicate_host_message;
 use crate::identity::local_host::{ClusterDir, LocalHostConfig};
+use crate::membership::join::CLONE_CHECK_PATH;
 use crate::membership::roles::StoreRole;
 use crate::state::view::host_port;
 use crate::transport::http::post_json;
@@ -91,18 +92,8 @@ async fn is_identity_in_use_at(transport: &PeerTransport, id: &HostId, lease: &s
         return false;
     }
 
-    match post_json::<bool>(
-        stream,
-        crate::membership::join::CLONE_CHECK_PATH,
-        &lease,
-        CONNECT_TIMEOUT,
-    )
-    .await
-    {
-        Ok(is_other) => is_other,
-        // A 403 comes from an older Berth version that lacks this check, so the responder cannot be this process.
-        Err(error) => error.status() == 403,
-    }
+    let is_other = post_json(stream, CLONE_CHECK_PATH, &lease, CONNECT_TIMEOUT).await;
+    is_other.unwrap_or(false)
 }
 
 /// Starts a store proxy for a host that is a clone of another, and returns a client for it. Nobody else

@@ -38,8 +38,8 @@ impl Cluster {
         })
     }
 
-    /// Returns the warnings of a join. If the admitting member did not compare the stores, as older versions do not,
-    /// this host does so with its new certificate, while it still serves its own store.
+    /// Returns the warnings of a join. If the request had no space to describe the store, this host compares the stores
+    /// itself, with its new certificate, while it still serves its own store.
     pub(super) async fn confirm_admission(
         &self,
         store: &JoiningStore,

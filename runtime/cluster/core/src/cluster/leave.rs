@@ -102,7 +102,7 @@ impl Cluster {
         check_joint_removal(&state, &id, force, abandoned, companions)?;
 
         // Also remove a Raft member with this host's name when the host record does not show it as a member
-        // yet. Skip that if another host shares the name, which older versions allowed.
+        // yet. Skip that if another host shares the name, since the member may be that one's.
         let is_name_shared = state
             .hosts
             .values()

@@ -41,7 +41,7 @@ pub(crate) async fn run(identity: Arc<Identity>, store: Arc<ClusterStore>, trans
                     .dial(&host_port(&host.address, host.port), PeerService::Joining)
                     .await;
                 if let Some(stream) = stream.ok().filter(|stream| peer_has_host_id(stream, &id)) {
-                    // Ignore errors: hosts running an older Berth version reject this address announcement.
+                    // Ignore errors: the announcement is repeated for as long as the host is lost.
                     drop(post_json::<()>(stream, ANNOUNCE_MEMBER_PATH, &endpoint, CONNECT_TIMEOUT).await);
                 }
             }));

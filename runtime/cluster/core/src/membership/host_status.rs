@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use berth_scheduler::keys::document_key as key;
 use berth_scheduler::{HostMonitoring, StoredStatus, budget};
-use berth_sdk::{EtcdClient, SdkError, SetOptions};
+use berth_sdk::{EtcdClient, SdkError};
 use berth_services::follow::time_until_aligned_tick;
 use berth_wire::cluster::HostStatus;
 use tokio::time::{Instant, sleep, timeout};
@@ -186,16 +186,7 @@ impl Reporter {
                 return Ok(());
             };
 
-            let response = match send_transaction(&self.store, &transaction).await {
-                // A cluster with an older member takes only the whole status, in one key.
-                Err(error) if error.knows_no_transactions() => {
-                    let text = serde_json::to_string(&status).unwrap_or_default();
-                    let written = self.store.set(&key("status", id), &text, &SetOptions::default()).await;
-                    return written.map(drop);
-                }
-                response => response?,
-            };
-
+            let response = send_transaction(&self.store, &transaction).await?;
             let is_view_late = timeout(VIEW_TIMEOUT, cache.wait_for_index(response.index))
                 .await
                 .is_err();

@@ -293,7 +293,7 @@ impl PeerServer {
             return Ok((Some(permit), None));
         }
 
-        // Without a client frame, as from an older gateway, only the shared secret marks a request of Berth itself.
+        // Without a client frame, as in a health probe, only the shared secret marks a request of Berth itself.
         let request = FirstRequest::read(caller).await?;
         let shown = Sha256::digest(request.header(HOSTS_KEY));
         let secrets = self.identity.local_config().accepted_keys();
@@ -391,7 +391,7 @@ impl PeerServer {
             let (status, body) = match result {
                 Ok(body) => (StatusCode::OK, body),
                 Err(error) if accepts_json => (error.status(), encode_json(&error.to_message()).unwrap_or_default()),
-                // Older hosts show the whole body of an error as its text.
+                // Any other caller shows the whole body of an error as its text.
                 Err(error) => (error.status(), error.to_string().into_bytes()),
             };
             let mut response = Response::new(Full::new(Bytes::from(body)));

@@ -172,7 +172,7 @@ impl Peer {
         Self { id: None, endpoint }
     }
 
-    /// `None` unless the host presents its certificate. An older version responds with 403.
+    /// `None` unless the host presents its certificate.
     pub(crate) async fn ask(
         self,
         transport: Arc<PeerTransport>,

@@ -1,7 +1,7 @@
 //! Asks peers which of their endpoints are withdrawn, while the store cannot say so.
 //!
 //! The request goes to the peer server itself, because a host that has started without quorum opens its engine to no
-//! other host. A peer that does not respond, or is too old to, keeps its last report.
+//! other host. A peer that does not respond keeps its last report.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, SocketAddr};

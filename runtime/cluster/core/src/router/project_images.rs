@@ -1,4 +1,4 @@
-//! Removes a project's images from all hosts. It needs only Docker's routes there, so it also cleans older hosts.
+//! Removes a project's images from all hosts.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use berth_futures::spawn_blocking;
-use berth_sdk::{EtcdClient, Failures, SdkError};
+use berth_sdk::{EtcdClient, SdkError};
 use berth_services::follow::{Batch, FeedEnd, FeedRequest, Position};
 use berth_wire::cluster::DIRECTORY;
 use berth_wire::etcd::Node;
@@ -13,7 +13,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until, timeout};
 
 use super::ClusterStore;
-use super::view::{QuorumView, View, last_modified_index, list_cluster_keys};
+use super::view::{QuorumView, View};
 
 /// The feed is opened at most this often.
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
@@ -74,7 +74,7 @@ impl Follower {
         while !self.views.is_closed() {
             let started = Instant::now();
             match self.follow(from).await {
-                Ok(reached) => from = reached.filter(Position::is_verifiable),
+                Ok(reached) => from = reached,
                 Err(error) => tracing::debug!(error = error.chain(), "the hosts of the cluster cannot be read"),
             }
             sleep_until(started + RETRY_INTERVAL).await;
@@ -84,17 +84,10 @@ impl Follower {
     /// Applies one feed until it ends, and returns the position of its last batch.
     async fn follow(&self, from: Option<Position>) -> Result<Option<Position>, SdkError> {
         let opened = FEED.open(&self.store.clone().with_limit(IDLE_TIMEOUT), from).await?;
-        let (mut feed, mut listing) = if let Some(feed) = opened {
-            (feed, None)
-        } else {
-            // An older member has no feed, so list the keys and watch from there.
-            let (listing, index) = list_cluster_keys(&self.store).await.map_err(Failures::into_error)?;
-            (FEED.watch(&self.store, index), Some(listing.nodes))
-        };
+        let mut feed = opened.ok_or_else(no_feed_error)?;
 
         let mut reached = None;
-        while let Some(mut batch) = feed.next(&self.received).await {
-            batch.snapshot = batch.snapshot.or(listing.take());
+        while let Some(batch) = feed.next(&self.received).await {
             let is_first = reached.replace(batch.position).is_none();
             if self.publish(batch, is_first).await.is_none() {
                 break;
@@ -146,10 +139,9 @@ impl Follower {
 }
 
 impl ClusterStore {
-    /// Call this with the index of each renewal of the lease, or `None` if its outcome is unknown. An older member's
-    /// feed does not report its progress.
+    /// Call this with the index of each renewal of the lease, or `None` if its outcome is unknown.
     pub(crate) fn check_lag(&self, index: Option<u64>) {
-        let position = self.progress.position.borrow().filter(Position::is_verifiable);
+        let position = *self.progress.position.borrow();
         match (index, position.map(|position| position.index)) {
             (Some(index), reached) => self.lag.observe(index, reached),
             (None, Some(reached)) => self.lag.observe_failure(reached),
@@ -190,8 +182,8 @@ impl ClusterStore {
         self.while_receiving(reached).await
     }
 
-    /// Waits until the view has every acknowledged write. Returns false at once if an older member cannot confirm that.
-    async fn reach_end_of_feed(&self, client: &EtcdClient) -> Result<bool, SdkError> {
+    /// Waits until the view has every acknowledged write.
+    async fn reach_end_of_feed(&self, client: &EtcdClient) -> Result<(), SdkError> {
         let reloads = self.snapshot().reloads;
         let from = *self.progress.position.borrow();
         let mut end = FEED.read_end(client, from).await?;
@@ -205,12 +197,8 @@ impl ClusterStore {
         }
 
         match end {
-            None => Ok(false),
-            Some(FeedEnd::Index(index)) => self
-                .wait_for_index(index)
-                .await
-                .map(|()| true)
-                .ok_or_else(stalled_error),
+            None => Err(no_feed_error()),
+            Some(FeedEnd::Index(index)) => self.wait_for_index(index).await.ok_or_else(stalled_error),
             Some(FeedEnd::Snapshot) => Err(stalled_error()),
         }
     }
@@ -226,10 +214,11 @@ impl ClusterStore {
     }
 
     async fn quorum_view_with(&self, client: &EtcdClient) -> Result<QuorumView, SdkError> {
-        if self.reach_end_of_feed(client).await? && !self.snapshot().was_deleted {
-            Ok(QuorumView { view: self.snapshot() })
-        } else {
+        self.reach_end_of_feed(client).await?;
+        if self.snapshot().was_deleted {
             QuorumView::read(&self.client).await
+        } else {
+            Ok(QuorumView { view: self.snapshot() })
         }
     }
 
@@ -250,12 +239,12 @@ impl ClusterStore {
 
     /// Waits until the view has every record that a quorum read finds now. `None` without a majority or progress.
     pub(crate) async fn catch_up(&self) -> Option<()> {
-        if self.reach_end_of_feed(&self.writer).await.ok()? {
-            return Some(());
-        }
-        let index = last_modified_index(&self.client).await.ok()?;
-        self.wait_for_index(index).await
+        self.reach_end_of_feed(&self.writer).await.ok()
     }
+}
+
+fn no_feed_error() -> SdkError {
+    SdkError::NoEndpoint(vec!["the member does not serve this host the changes".into()])
 }
 
 fn stalled_error() -> SdkError {

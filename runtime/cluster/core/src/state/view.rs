@@ -216,23 +216,9 @@ pub(crate) fn host_port(host: &str, port: u16) -> String {
     }
 }
 
-/// The highest modified index among existing host and container records, from a quorum read.
-pub(super) async fn last_modified_index(store: &EtcdClient) -> Result<u64, Failures> {
-    let mut nodes = vec![list_cluster_keys(store).await?.0];
-    let mut last = 0;
-    while let Some(node) = nodes.pop() {
-        // Skip keys with a TTL: refreshing them produces no watch event.
-        if node.value.is_some() && !node.expires() {
-            last = last.max(node.modified_index);
-        }
-        nodes.extend(node.nodes);
-    }
-    Ok(last)
-}
-
 /// Reads all cluster state keys. Uses a quorum read, because a lagging Raft member could return older data
 /// than is already cached.
-pub(super) async fn list_cluster_keys(store: &EtcdClient) -> Result<(Node, u64), Failures> {
+async fn list_cluster_keys(store: &EtcdClient) -> Result<(Node, u64), Failures> {
     match store.send(&get_cluster_keys(Consistency::Quorum)).await {
         Ok(response) => Ok((response.event.node, response.index)),
         Err(failures) => index_from_not_found_error(&failures)

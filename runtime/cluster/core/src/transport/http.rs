@@ -56,8 +56,8 @@ impl BufferedResponse {
         Err(self.to_error())
     }
 
-    /// The error of a non-2xx response. Its body is a [`Message`] as JSON, or else plain text, as the peer server of
-    /// an older host sends it.
+    /// The error of a non-2xx response. Its body is a [`Message`] as JSON, or else plain text, as when the peer server
+    /// turns a connection away.
     fn to_error(&self) -> ClusterError {
         let message = match self.json::<Message>() {
             Ok(message) if !message.is_empty() => message,

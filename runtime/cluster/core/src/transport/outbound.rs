@@ -57,7 +57,7 @@ pub(crate) enum Target {
 /// Why there is no connection. Of several failures the greatest is shown, since it came closest to the server.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) enum ConnectFailure {
-    /// There was no address to try, or the host that was asked is down or too old.
+    /// There was no address to try, or the host that was asked is down.
     Untried,
     Unresolved,
     Unreachable,

@@ -38,9 +38,6 @@ const LISTEN_BACKLOG: i32 = 2_048;
 /// Pause after a failed bind, and between probes.
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
-const OLD_MEMBERS_MESSAGE: &str =
-    "the members that this host reaches are too old to learn who is calling: upgrade them\n";
-
 /// The proxy through which a non-member host reaches the cluster's store. Dropping it closes its connections.
 #[derive(Debug)]
 pub(crate) struct Relay {
@@ -230,7 +227,6 @@ impl Upstreams {
             None => Vec::new(),
         };
 
-        let mut has_old_member = false;
         let mut last_error = io::Error::new(io::ErrorKind::NotFound, "no member of the store is known");
         let mut current = self.current.subscribe();
         for address in self.candidates() {
@@ -244,16 +240,7 @@ impl Upstreams {
             };
             enable_fast_keepalive(member.get_ref().0)?;
 
-            let service = PeerService::from_alpn(member.get_ref().1.alpn_protocol());
-            let accepts_client_identity = service == Some(PeerService::IdentifiedStore);
-            if accepts_client_identity {
-                member.write_all(&client_frame::encode(info)?).await?;
-            } else if !matches!(info.identity, Identity::Anonymous | Identity::Host) {
-                // Skip an older member, which cannot be told who the client is and would treat it as anonymous. Hosts
-                // may still use it, since it recognizes them by their key.
-                has_old_member = true;
-                continue;
-            }
+            member.write_all(&client_frame::encode(info)?).await?;
             member.write_all(&consumed_bytes).await?;
             member.flush().await?;
 
@@ -273,9 +260,6 @@ impl Upstreams {
             };
         }
 
-        if has_old_member {
-            reject(&mut client, StatusCode::SERVICE_UNAVAILABLE, OLD_MEMBERS_MESSAGE).await?;
-        }
         Err(last_error)
     }
 

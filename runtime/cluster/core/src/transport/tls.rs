@@ -44,19 +44,17 @@ pub(crate) enum PeerService {
     Engine,
     /// The store's etcd client API, for an anonymous client.
     Store,
-    /// The same after a frame that identifies the client. An older host selects [`Self::Store`] in its place.
+    /// The same after a frame that identifies the client.
     IdentifiedStore,
     /// Receives the volumes of a move.
     Volume,
-    /// [`Self::Engine`] for the download of one image, which gets 429 while others download it. An older host selects
-    /// that service in its place.
+    /// [`Self::Engine`] for the download of one image, which gets 429 while others download it.
     Image,
-    /// Connects to a server outside the cluster, or asks DNS. An older host fails the handshake.
+    /// Connects to a server outside the cluster, or asks DNS.
     Outbound,
 }
 
 impl PeerService {
-    /// In the order of preference.
     const ALL: [PeerService; 7] = [
         PeerService::Joining,
         PeerService::Image,
@@ -148,11 +146,6 @@ impl PeerTransport {
                 .clone()
         };
         config.alpn_protocols = vec![purpose.protocol().to_vec()];
-        if purpose == PeerService::IdentifiedStore {
-            config.alpn_protocols.push(PeerService::Store.protocol().to_vec());
-        } else if purpose == PeerService::Image {
-            config.alpn_protocols.push(PeerService::Engine.protocol().to_vec());
-        }
         connect(endpoint, config).await
     }
 

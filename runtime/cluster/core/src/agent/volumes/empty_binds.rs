@@ -76,7 +76,7 @@ async fn is_missing(mount: &Mount) -> io::Result<bool> {
         .await
 }
 
-/// `None` also for a network share or a missing disk, which no local directory replaces, and from an older host.
+/// `None` also for a network share or a missing disk, which no local directory replaces.
 async fn permissions_if_empty(agent: &AgentState, host: &HostId, path: &str) -> io::Result<Option<(u32, u32, u32)>> {
     let query = json!({ path: null });
     let call = agent

@@ -109,20 +109,10 @@ async fn start(InCluster(joined): InCluster, body: Bytes) -> ApiResult {
     json_response(&advice.with_document(ManualBackup { id, volumes }))
 }
 
-/// Reads another host's progress. Each row gets its remedies as values, even if that host is too old to send them.
+/// Reads another host's progress.
 fn read_statuses(response: BufferedResponse) -> Result<Vec<Advised<SaveStatus>>, ClusterError> {
     let statuses = response.error_for_status()?.json();
-    let mut statuses: Vec<Advised<SaveStatus>> =
-        statuses.map_err(|error| ClusterError::internal("reading the progress of a backup", &error))?;
-    for status in &mut statuses {
-        let text = match &status.state {
-            SaveState::Failed { error } => error,
-            SaveState::Saved(success) => success.warning.as_deref().unwrap_or_default(),
-            SaveState::Waiting | SaveState::Copying { .. } | SaveState::Uploading { .. } => continue,
-        };
-        status.remedies = status.message(text).remedies().to_vec();
-    }
-    Ok(statuses)
+    statuses.map_err(|error| ClusterError::internal("reading the progress of a backup", &error))
 }
 
 async fn start_here(InCluster(joined): InCluster, Path(id): Path<String>, body: Bytes) -> ApiResult {
@@ -173,8 +163,7 @@ async fn set_policy(InCluster(joined): InCluster, Path(name): Path<String>, body
     json_response(&report_policy(&joined.store.snapshot(), &name))
 }
 
-/// A policy for a mistyped name would leave the real volume as it is. The status is not 404, which stands for an
-/// older daemon.
+/// A policy for a mistyped name would leave the real volume as it is.
 async fn require_volume(joined: &JoinedHost, name: &str) -> Result<(), ClusterError> {
     joined.store.catch_up().await;
     let view = joined.store.services_view().await?;

@@ -190,8 +190,8 @@ pub(super) fn read_all_hosts(
     entries
 }
 
-async fn copy(opened: io::Result<Option<HostLog>>, sink: &LogSink<KeptEntry>) -> io::Result<()> {
-    let Some(mut log) = opened? else { return Ok(()) };
+async fn copy(opened: io::Result<HostLog>, sink: &LogSink<KeptEntry>) -> io::Result<()> {
+    let mut log = opened?;
     sink.mark_open().await;
     while let Some(entry) = log.next().await? {
         let time = match &entry {
@@ -211,13 +211,12 @@ pub(super) struct HostLog {
 }
 
 impl HostLog {
-    /// `None` if the host has an older version, which keeps nothing.
     pub(super) async fn open(
         agent: &AgentState,
         host: &HostId,
         service: &ServiceId,
         filter: &KeptFilter,
-    ) -> io::Result<Option<Self>> {
+    ) -> io::Result<Self> {
         if *host != agent.identity.id && agent.store.snapshot().is_host_lost(host) {
             return Err(io::Error::other("it is silent"));
         }
@@ -228,11 +227,10 @@ impl HostLog {
         let request = request.body(Empty::<Bytes>::new()).map_err(io::Error::other)?;
         let response = timeout(RESPONSE_TIMEOUT, send_streaming(engine, request)).await??;
         match response.status() {
-            StatusCode::OK => Ok(Some(Self {
+            StatusCode::OK => Ok(Self {
                 body: response.into_body(),
                 buffer: BytesMut::new(),
-            })),
-            StatusCode::NOT_FOUND => Ok(None),
+            }),
             status => Err(io::Error::other(format!("it responds with {status}"))),
         }
     }

@@ -260,7 +260,7 @@ impl TaskReader {
     }
 
     /// Copies what `host` has kept of the task's removed container. Returns false if the client has not asked for
-    /// that, or the host keeps no logs.
+    /// that.
     async fn copy_kept_log(&mut self, host: &HostId) -> io::Result<bool> {
         let Some(kept) = &self.session.kept else {
             return Ok(false);
@@ -271,9 +271,7 @@ impl TaskReader {
             tail: self.tail,
             task: Some(swarm_id(&self.task.id).to_owned()),
         };
-        let Some(mut log) = HostLog::open(&self.session.agent, host, &self.task.service, &filter).await? else {
-            return Ok(false);
-        };
+        let mut log = HostLog::open(&self.session.agent, host, &self.task.service, &filter).await?;
 
         while let Some(entry) = log.next().await? {
             match entry {

@@ -140,7 +140,7 @@ async fn ask_other_hosts(joined: &Arc<JoinedHost>, since: i64) -> Timeline {
     timeline
 }
 
-/// `None` also if the host's version has no history.
+/// `None` if the host does not respond in time.
 async fn ask_host(joined: &JoinedHost, host: &HostId, since: i64) -> Option<Timeline> {
     let target = format!("{LOCAL_HISTORY_PATH}?since={since}");
     let response = joined.engines.get(host, &target, MERGE_TIMEOUT).await.ok()?;
