@@ -429,7 +429,7 @@ pub(super) fn layout_value_parser() -> impl TypedValueParser<Value = RegistryLay
     })
 }
 
-/// The only name of `berth serve` that every release knows.
+/// A hidden name of `berth serve`, which stored systemd units have.
 pub(super) const SERVE_ALIAS: &str = "dev";
 
 /// Run a host in the foreground: a store and an engine.

@@ -25,7 +25,6 @@ const MIN_KERNEL_VERSION: (u32, u32) = (5, 12);
 /// Maximum length of a machine name, the same as for a host name.
 const MAX_NAME_LEN: usize = 59;
 
-/// Says `dev`, as `service.sh` does, because the unit stays when an older binary is installed.
 const SYSTEMD_UNIT: &str = "[Unit]
 Description=Berth: key-value store and container engine
 Wants=network-online.target
@@ -34,7 +33,7 @@ After=network-online.target firewalld.service
 [Service]
 Type=notify
 TimeoutStartSec=10min
-ExecStart=/usr/local/bin/berth dev --config /etc/berth/berth.toml
+ExecStart=/usr/local/bin/berth serve --config /etc/berth/berth.toml
 Restart=on-failure
 OOMPolicy=continue
 

@@ -5,6 +5,7 @@ shift 2
 PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin
 berth=/usr/local/bin/berth
 pid_file=/run/berth-service.pid
+unit=/etc/systemd/system/berth.service
 
 has_systemd() { [ -d /run/systemd/system ]; }
 
@@ -29,7 +30,7 @@ is_ready_or_down() { "$berth" info || ! is_running; }
 
 stop() {
     if has_systemd; then
-        # With hybrid cgroups, the containers that an older version has started are in the unit.
+        # With hybrid cgroups, running containers may be in the unit's own cgroup.
         mkdir -p /run/systemd/system/berth.service.d
         printf '[Service]\nKillMode=process\n' > /run/systemd/system/berth.service.d/containers.conf
         systemctl daemon-reload
@@ -55,7 +56,7 @@ start() {
     is_running && return
     # The intermediate shell writes its PID, which berth inherits through exec.
     rm -f "$pid_file"
-    setsid -f sh -c 'echo $$ > "$1" && exec "$2" dev --config "$3"' sh "$pid_file" "$berth" "$etc/berth.toml" \
+    setsid -f sh -c 'echo $$ > "$1" && exec "$2" serve --config "$3"' sh "$pid_file" "$berth" "$etc/berth.toml" \
         < /dev/null >> /var/log/berth.log 2>&1
     within 20 is_running || true
     if ! within 600 is_ready_or_down || ! is_running; then
@@ -81,13 +82,15 @@ case $action in
         "$berth.new" --version > /dev/null
         sync "$berth.new"
         mv -f "$berth.new" "$berth"
+        # A stored unit may call the command by its alias. Everything else in it stays.
+        if [ -f "$unit" ]; then sed -i "s|^ExecStart=$berth dev |ExecStart=$berth serve |" "$unit"; fi
         ;;
     # UNIT. Reads the configuration, which may contain a password, from standard input.
     configure)
         mkdir -p "$etc"
         (umask 077 && cat > "$etc/berth.toml.new")
         mv -f "$etc/berth.toml.new" "$etc/berth.toml"
-        if has_systemd; then printf %s "$1" > /etc/systemd/system/berth.service; fi
+        if has_systemd; then printf %s "$1" > "$unit"; fi
         ;;
     configuration) cat "$etc/berth.toml" ;;
     # NAME
