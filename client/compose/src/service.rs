@@ -189,12 +189,6 @@ impl Service {
         self.routes.exist()
     }
 
-    /// Whether it has a `berth.timeout` label that is not empty.
-    #[must_use]
-    pub fn has_time_limit(&self) -> bool {
-        self.job.has_time_limit()
-    }
-
     /// The configs and secrets that it mounts, and those of its routes.
     pub(crate) fn used_files(&self) -> impl Iterator<Item = &ConfigOrSecret> {
         let mounted = self.mounts.files.iter().map(|file| &file.definition);

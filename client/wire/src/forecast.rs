@@ -9,6 +9,12 @@ use serde_json::Value;
 
 use crate::docker::{NetworkCreate, VolumeCreate};
 
+/// A request has all specs of a project, so it may be as long as a cluster's state. A longer one is rejected.
+pub const MAX_REQUEST_BYTES: usize = 64 << 20;
+
+/// Each new plain container takes a round of the scheduler. A request with more is rejected.
+pub const MAX_CONTAINERS: usize = 2_000;
+
 /// A deploy. The default asks about the project as it runs.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
@@ -217,7 +223,7 @@ impl Forecast {
 }
 
 /// The response to a request for a forecast.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug, Default, Serialize, Deserialize)]
 pub struct ProjectForecast {
     /// Where the project runs.
     #[serde(flatten)]

@@ -5,9 +5,6 @@ use serde::{Deserialize, Serialize};
 /// The service label with the time for which a task of a job may run.
 pub const TIMEOUT_LABEL: &str = "berth.timeout";
 
-/// The ability to enforce `berth.timeout`, or to refuse it while another host cannot.
-pub const TIME_LIMITS: &str = "time-limits";
-
 /// What a schedule has done, and does next.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]

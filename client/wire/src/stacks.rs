@@ -1,4 +1,4 @@
-//! The documents of `/berth/stacks` and `/berth/plans`. Fields are in the order of their names, as 0.2.0 wrote them.
+//! The documents of `/berth/stacks`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,22 +8,10 @@ use crate::binds::BindRecord;
 use crate::cluster::ServiceState;
 use crate::jobs::ScheduleStatus;
 
-/// The ability to run `post_start` and `pre_stop`, or to refuse them while another host cannot.
-pub const HOOKS: &str = "hooks";
-
-/// The ability to plan a stack in place of plain containers.
-pub const CONVERSION: &str = "conversion";
-
-/// The ability of all hosts to protect a project.
-pub const PROTECTION: &str = "protection";
-
-/// The services under a stack's name or of all stacks, and whether the cluster can run a stack.
+/// The services under a stack's name or of all stacks, and what Compose needs to know of the responding host.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct StackStatus {
-    /// What the responding host can do, of the things that an older one would ignore.
-    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
-    pub abilities: BTreeSet<String>,
     /// What the cluster remembers of the project's binds.
     pub binds: Option<BindRecord>,
     /// The IDs that the responding host had before it last joined.
@@ -39,8 +27,6 @@ pub struct StackStatus {
     pub protected: BTreeSet<String>,
     /// Sorted by name.
     pub services: Vec<StackService>,
-    /// Names the hosts that are too old for a Compose stack, if there are any.
-    pub unsupported: String,
 }
 
 /// The response of `/berth/former/stacks`: the projects of the cluster that a host has left.
@@ -88,7 +74,7 @@ pub struct StackService {
     pub ports: Vec<PublishedPort>,
     /// The slots that serve.
     pub running: u64,
-    /// The last results and the next run of a scheduled job. An older host omits it.
+    /// The last results and the next run of a scheduled job.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub schedule: Option<ScheduleStatus>,
     /// Its stack; empty if it has none.
@@ -151,49 +137,4 @@ pub struct StackTask {
     pub state: String,
     /// When its state last changed, in Unix nanoseconds.
     pub time: i64,
-}
-
-/// The response of `/berth/plans`: what sending one spec would do.
-#[derive(Debug, Clone, Default, Serialize, Deserialize)]
-#[serde(default)]
-pub struct SpecPlan {
-    /// `create`, `update`, `scale` or `none`.
-    pub action: String,
-    /// The names of what differs.
-    pub changes: Vec<String>,
-    /// The host of each slot that would get one.
-    pub hosts: Vec<String>,
-    /// Why the other slots would get none.
-    pub problems: BTreeSet<String>,
-    /// Why the image may not be the newest. A deploy reports this again.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub warnings: Vec<String>,
-}
-
-#[cfg(test)]
-mod tests {
-    use serde::de::DeserializeOwned;
-
-    use super::*;
-    use crate::releases::{ReleaseList, ReleaseNumber};
-
-    fn assert_same<T: Serialize + DeserializeOwned>(recorded: &str) {
-        let written = serde_json::json!(crate::json::from_str::<T>(recorded).unwrap());
-        assert_eq!(written, crate::json::from_str::<serde_json::Value>(recorded).unwrap());
-    }
-
-    #[test]
-    fn documents_are_those_of_the_release() {
-        let checks: [fn(&str); 4] = [
-            assert_same::<StackStatus>,
-            assert_same::<SpecPlan>,
-            assert_same::<ReleaseList>,
-            assert_same::<ReleaseNumber>,
-        ];
-        let recorded = Vec::from_iter(include_str!("stacks/responses-0.2.0.jsonl").lines());
-        assert_eq!(recorded.len(), checks.len());
-        for (check, line) in checks.into_iter().zip(recorded) {
-            check(line);
-        }
-    }
 }

@@ -4,15 +4,15 @@ mod files;
 
 use std::collections::BTreeSet;
 
-use berth_compose::stack::{ProjectKind, StackService, is_task};
+use berth_compose::stack::{ProjectKind, StackService};
 use berth_compose::{
-    ContainerAction, DeployedVersion, OneOffOptions, Plan, Project, RecreatePolicy, Service, UpOptions, names,
+    ContainerAction, DeployedVersion, OneOffOptions, Plan, Project, RecreatePolicy, Service, UpOptions,
     released_constraints, remedies, service_name_of,
 };
 use berth_sdk::{EngineClient, SdkError, Size};
 use berth_wire::docker::container_files::{self, RequestedFiles};
 use berth_wire::docker::service::ServiceSpec;
-use berth_wire::docker::{CreateRequest, CreateResponse, DetachKeys, Mount};
+use berth_wire::docker::{CreateRequest, CreateResponse, DetachKeys};
 use berth_wire::forecast::ForecastRequest;
 use berth_wire::maps::CollectMap as _;
 use berth_wire::message;
@@ -22,7 +22,7 @@ use serde_json::json;
 
 use super::executor::PlanExecutor;
 use super::images::ImageWork;
-use super::sessions::{has_terminal, running_container};
+use super::sessions::has_terminal;
 use super::stack::stored::StoredService;
 use super::state::{ProjectState, percent_encode};
 use super::{binds, print_warnings, stack, summary, up};
@@ -63,7 +63,6 @@ pub(super) async fn run(client: &EngineClient, project: &Project, args: &Compose
     let mut options = one_off_container_options(args)?;
     let mut one_off = OneOff::new(client, project, args).await?;
     let mounts_host_path = options.volumes.iter().any(|volume| volume.starts_with('/'));
-    let replica_host = one_off.borrow_files(&project.services[name], mounts_host_path, &mut options)?;
 
     one_off.get_image(project).await?;
     one_off.remove_orphans(project).await?;
@@ -94,13 +93,12 @@ pub(super) async fn run(client: &EngineClient, project: &Project, args: &Compose
     }
 
     let env = &mut request.config.env;
-    env.extend(replica_host.map(|host| format!("constraint:node=={host}")));
     env.extend(one_off.constraints(project, service, !volumes.is_empty(), mounts_host_path)?);
     one_off.start(service, &name, request).await
 }
 
 impl Deployed {
-    /// `None` from an older host.
+    /// `None` if the service has been removed meanwhile.
     async fn fetch(client: &EngineClient, project: &str, service: &StackService) -> Result<Option<Self>, Failure> {
         let new = |spec, image, is_previous| {
             let id = service.id.clone();
@@ -116,10 +114,7 @@ impl Deployed {
         }
 
         let forecast = summary::fetch_forecast(client, project, &ForecastRequest::default()).await?;
-        let Some(running) = forecast
-            .as_ref()
-            .and_then(|forecast| forecast.service(service.compose_name()))
-        else {
+        let Some(running) = forecast.service(service.compose_name()) else {
             return Ok(None);
         };
         let is_previous = false;
@@ -161,17 +156,9 @@ impl<'a> OneOff<'a> {
         })
     }
 
-    /// Whether all hosts can give a container secrets and configs as they do for a task.
-    fn has_cluster_files(&self) -> bool {
-        let stack = &self.state.stack;
-        self.is_stack && stack.is_cluster_socket && stack.abilities.contains(container_files::ABILITY)
-    }
-
     /// The release from which the container takes everything; `None` if the checkout has a part in it.
     fn release(&self) -> Option<&Deployed> {
-        self.deployed
-            .as_ref()
-            .filter(|_| self.args.no_build && self.has_cluster_files())
+        self.deployed.as_ref().filter(|_| self.args.no_build)
     }
 
     /// Provides the service's networks, volumes and copies, and chooses its secrets and configs. Returns the project
@@ -195,7 +182,7 @@ impl<'a> OneOff<'a> {
 
         if let Some(service) = project.services.get_mut(name) {
             service.give_way_to(volumes);
-            if self.has_cluster_files() {
+            if self.is_stack {
                 self.files = files::take_from_checkout(service);
             }
         }
@@ -319,11 +306,6 @@ impl<'a> OneOff<'a> {
         }
         let Some(deployed) = &self.deployed else { return };
         if self.args.no_build {
-            if !self.has_cluster_files() && service.files().next().is_some() {
-                print_diagnostic(
-                    "warning: until all hosts are upgraded, the project's secrets and configs come from your checkout",
-                );
-            }
             options.deployed = Some(deployed.version());
             return;
         }
@@ -336,56 +318,6 @@ impl<'a> OneOff<'a> {
                  release's version, add --no-build"
             ));
         }
-    }
-
-    /// In a cluster with older hosts, adds a replica's mounts of external secrets and configs, which exist only on its
-    /// host, to `options`. Returns that host, or `None` if there is nothing to share.
-    ///
-    /// A host path in `--volume` means one of the host that was asked, so with `mounts_host_path` the replica must run
-    /// there.
-    fn borrow_files(
-        &self,
-        service: &Service,
-        mounts_host_path: bool,
-        options: &mut OneOffOptions,
-    ) -> Result<Option<String>, Failure> {
-        let paths = BTreeSet::from_iter(service.external_files());
-        if paths.is_empty() || !self.state.stack.exists() || self.has_cluster_files() {
-            return Ok(None);
-        }
-
-        let mut tasks = self.state.containers();
-        let stack = &self.state.stack;
-        let statuses = Vec::from_iter(stack.services().flat_map(|service| &service.tasks));
-        let is_here = |id: &String| {
-            statuses
-                .iter()
-                .any(|task| task.id == *id && task.host_id == stack.host_id)
-        };
-        tasks.retain(|task| is_task(task) && (!mounts_host_path || is_here(&task.id)));
-        let task = running_container(&tasks, &service.name, None).map_err(|_| {
-            let name = shell_word(&service.name);
-            let location = if mounts_host_path { " on the host of -v" } else { "" };
-            Failure::usage(message!(
-                "service {name} has no running replica{location} to share its external secrets or configs. Start one: \
-                 {}",
-                remedies::up().arg(&service.name)
-            ))
-        })?;
-
-        for mount in &task.mounts {
-            if !paths.contains(mount.destination.as_str()) {
-                continue;
-            }
-            options.borrowed.push(Mount {
-                kind: "bind".to_owned(),
-                source: mount.source.clone(),
-                target: mount.destination.clone(),
-                read_only: true,
-                ..Mount::default()
-            });
-        }
-        Ok(task.labels.get(names::HOST_LABEL).cloned())
     }
 
     async fn create(&self, name: &str, request: &CreateRequest) -> Result<Advised<CreateResponse>, SdkError> {

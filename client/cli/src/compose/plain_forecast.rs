@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use berth_compose::{EngineCall, Plan, Project};
 use berth_sdk::EngineClient;
-use berth_wire::forecast::{ForecastRequest, PlainDeploy, PlannedContainer, ProjectForecast};
+use berth_wire::forecast::{ForecastRequest, MAX_CONTAINERS, PlainDeploy, PlannedContainer, ProjectForecast};
 use berth_wire::message;
 use berth_wire::message::{Advised, Message};
 use serde_json::json;
@@ -19,11 +19,16 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// Hosts that do not respond delay each lookup. After this time the deploy begins unchecked.
 const FORECAST_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Ends a dry run with the summary, and fails if a container would find no host.
+/// Ends a dry run with the summary, and fails if a container would find no host. A plan that is too large for a
+/// forecast gets neither.
 pub(super) async fn print(client: &EngineClient, project: &Project, plan: &Plan, starts: bool) -> Result<(), Failure> {
-    let Some(forecast) = summary::fetch_forecast(client, &project.name, &request_for(plan)).await? else {
+    let request = request_for(plan);
+    let new_containers = request.plain.as_ref().map_or(0, |deploy| deploy.containers.len());
+    if new_containers > MAX_CONTAINERS {
         return Ok(());
-    };
+    }
+
+    let forecast = summary::fetch_forecast(client, &project.name, &request).await?;
     if starts {
         let context = summary::Context {
             files: Some(project),
@@ -47,7 +52,7 @@ pub(super) async fn refuse_impossible(client: &EngineClient, project: &str, plan
 
 async fn attempt(client: &EngineClient, project: &str, request: &ForecastRequest) -> Result<(), Failure> {
     match timeout(FORECAST_TIMEOUT, summary::fetch_forecast(client, project, request)).await {
-        Ok(Ok(Some(forecast))) => check(&forecast),
+        Ok(Ok(forecast)) => check(&forecast),
         _ => Ok(()),
     }
 }

@@ -7,7 +7,7 @@ use berth_sdk::EngineClient;
 use berth_wire::message;
 use berth_wire::message::Remedy;
 use berth_wire::remedy;
-use berth_wire::stacks::{FormerStacks, PROTECTION};
+use berth_wire::stacks::FormerStacks;
 use serde_json::json;
 
 use super::state::{ProjectState, lacks_route, percent_encode, stack_status};
@@ -34,14 +34,7 @@ pub(super) async fn protect(client: &EngineClient, project: &str) -> Outcome {
         )));
     }
 
-    match calls::send(client, &path(project), &json!({})).await {
-        Err(error) if calls::is_not_found(&error) => {
-            return Err(Failure::usage(
-                "protecting a project needs a newer berth on every host: upgrade them".to_owned(),
-            ));
-        }
-        sent => sent?,
-    }
+    calls::send(client, &path(project), &json!({})).await?;
 
     if is_stack {
         print_line(&format!(
@@ -75,7 +68,7 @@ pub(super) async fn unprotect(client: &EngineClient, project: &str) -> Outcome {
         Some(status) => status.protected.clone(),
         None => former_stacks(client).await?.protected,
     };
-    // An older host lacks the route, and its cluster protects nothing.
+    // Docker's daemon lacks the route, and protects nothing.
     calls::delete_if_present(client, &path(project)).await?;
 
     let outcome = if protected.contains(project) {
@@ -128,8 +121,8 @@ async fn is_still_protected(client: &EngineClient, project: &str) -> bool {
 
 /// Mentions the protection after the first deploy of a stack with a volume. `before` is the status before that deploy.
 pub(super) fn mention(project: &Project, before: &StackStatus) {
-    let can_be_protected = before.abilities.contains(PROTECTION) && !before.protected.contains(&project.name);
-    if can_be_protected && !before.exists() && !project.volumes.is_empty() {
+    let is_protected = before.protected.contains(&project.name);
+    if !is_protected && !before.exists() && !project.volumes.is_empty() {
         print_diagnostic(message!(
             "note: to keep its volumes from being removed by mistake: {}",
             Remedy::new("compose protect")

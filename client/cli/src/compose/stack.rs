@@ -53,7 +53,7 @@ pub(super) async fn up(request: &Request<'_>, mut state: ProjectState, prints_su
 
     prepared.binds.print_warnings();
     prepared.create_resources(request).await?;
-    let plan = prepared.plan(request, &state.stack).await?;
+    let plan = prepared.plan(request, &state.stack).await;
     for name in prepared.verdict.stuck.keys() {
         stopping::resume_partly(client, state.stack.service(name)).await?;
     }
@@ -73,10 +73,11 @@ pub(super) async fn up(request: &Request<'_>, mut state: ProjectState, prints_su
             images: &state.images,
             news: Some(&reshaped_services),
         };
-        match &prepared.verdict.forecast {
+        if is_unchanged_and_well {
             // Nothing has changed, so the forecast is still current.
-            Some(forecast) if is_unchanged_and_well => summary::print(client, forecast, context).await,
-            Some(_) | None => summary::print_current(client, &project.name, context).await,
+            summary::print(client, &prepared.verdict.forecast, context).await;
+        } else {
+            summary::print_current(client, &project.name, context).await;
         }
         super::protection::mention(project, &state.stack);
     }
@@ -212,7 +213,7 @@ pub(super) async fn restart(
 ) -> Outcome {
     let mut names = named.to_vec();
     if names.is_empty() {
-        let rejected = releases::fetch(client, project).await?.unwrap_or_default().rejected;
+        let rejected = releases::fetch(client, project).await?.rejected;
         let is_left_behind = |service: &StackService| service.is_job_or_finished() && rejected.contains(&service.name);
         let services = stack
             .services()

@@ -9,15 +9,11 @@ use berth_wire::forecast::{ForecastRequest, ProjectForecast, Workload};
 use berth_wire::message;
 use berth_wire::message::Advised;
 use berth_wire::reasons::Unsaved;
-use serde_json::json;
 
-use super::calls;
 use super::state::{Images, inspect_all, list_containers, percent_encode};
+use crate::documents;
 use crate::exit::{Failure, error_message};
 use crate::terminal::{eprint_message, print_diagnostic};
-
-/// The cluster API takes no longer body. The services of a larger project are planned one by one.
-const MAX_REQUEST_BYTES: usize = 2 << 20;
 
 /// What the client adds to a forecast.
 #[derive(Clone, Copy)]
@@ -30,12 +26,11 @@ pub(super) struct Context<'a> {
     pub(super) news: Option<&'a BTreeSet<String>>,
 }
 
-/// `None` if the daemon is too old for forecasts.
 pub(super) async fn fetch_forecast(
     client: &EngineClient,
     project: &str,
     request: &ForecastRequest,
-) -> Result<Option<Advised<ProjectForecast>>, Failure> {
+) -> Result<Advised<ProjectForecast>, Failure> {
     post(client, project, request, "").await
 }
 
@@ -44,13 +39,9 @@ async fn post(
     project: &str,
     request: &ForecastRequest,
     query: &str,
-) -> Result<Option<Advised<ProjectForecast>>, Failure> {
+) -> Result<Advised<ProjectForecast>, Failure> {
     let path = format!("/berth/stacks/{}/forecast{query}", percent_encode(project));
-    let body = json!(request);
-    if body.to_string().len() > MAX_REQUEST_BYTES {
-        return Ok(None);
-    }
-    calls::post_unless(client, &path, &body, calls::is_not_found).await
+    documents::post(client, &path, request).await
 }
 
 /// Prints the summary of a stack as it runs.
@@ -74,8 +65,7 @@ pub(super) async fn print_containers(client: &EngineClient, project: &Project, n
 /// The deploy has succeeded, so an error is only a warning.
 async fn fetch_and_print(client: &EngineClient, name: &str, query: &str, context: Context<'_>) {
     match post(client, name, &ForecastRequest::default(), query).await {
-        Ok(Some(forecast)) => print(client, &forecast, context).await,
-        Ok(None) => {}
+        Ok(forecast) => print(client, &forecast, context).await,
         Err(failure) => {
             let cause = failure.error.map(|error| message!(": {}", error_message(&error)));
             print_diagnostic(message!(

@@ -12,7 +12,6 @@ use berth_wire::ports::Ports;
 use super::databases::{Database, chooses_directory, common_source, is_bare_server};
 use super::engine_state::{container_name_of, is_one_off, is_running, service_name_of};
 use super::{EngineCall, ExistingResources, Plan};
-use crate::definitions::ConfigOrSecretSource;
 use crate::error::{ComposeError, Result};
 use crate::names;
 use crate::paths::clean_path;
@@ -60,8 +59,6 @@ pub struct OneOffOptions {
     pub remove: bool,
     /// What to run instead of what the files say.
     pub deployed: Option<DeployedVersion>,
-    /// A replica's mounts for the [`Service::external_files`], which only the cluster can read.
-    pub borrowed: Vec<Mount>,
 }
 
 /// What the replicas of a stack's service run.
@@ -114,13 +111,6 @@ impl DeployedVersion {
 }
 
 impl Service {
-    /// The paths of its external secrets and configs.
-    pub fn external_files(&self) -> impl Iterator<Item = &str> {
-        let files = self.mounts.files.iter();
-        let external = files.filter(|file| file.definition.source == ConfigOrSecretSource::External);
-        external.map(|file| file.target.as_str())
-    }
-
     /// Drops its mounts at the targets of `volumes`, which are those of `run --volume`.
     pub fn give_way_to(&mut self, volumes: &[String]) {
         let stays = |target: &str| !is_replaced(target, volumes);
@@ -269,10 +259,7 @@ impl Project {
         let Some(service) = self.services.get(&options.service) else {
             return Err(ComposeError::usage(format!("no such service: {}", options.service)));
         };
-        let is_borrowed = |path: &str| options.borrowed.iter().any(|mount| mount.target == path);
-        if let Some(error) = &service.mounts.plain_error
-            && (options.borrowed.is_empty() || !service.external_files().all(is_borrowed))
-        {
+        if let Some(error) = &service.mounts.plain_error {
             return Err(error.clone());
         }
 
@@ -300,10 +287,6 @@ impl Project {
 
         if let Some(deployed) = &options.deployed {
             deployed.apply(&mut request);
-        }
-        if !options.borrowed.is_empty() {
-            let mounts = request.host_config.mounts.get_or_insert_default();
-            mounts.extend(options.borrowed.iter().cloned());
         }
         apply_config_overrides(&mut request, &options);
         apply_host_config_overrides(&mut request, &options)?;

@@ -46,7 +46,7 @@ impl JobLabels {
         self.0.contains_key(CRON_LABEL)
     }
 
-    pub(crate) fn has_time_limit(&self) -> bool {
+    fn has_time_limit(&self) -> bool {
         self.0.get(TIMEOUT_LABEL).is_some_and(|limit| !limit.is_empty())
     }
 }

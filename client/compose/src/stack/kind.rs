@@ -5,7 +5,6 @@ use berth_wire::docker::{ContainerSummary, EndpointSettings, NetworkResource};
 use berth_wire::labels::SWARM_EXPRESSION_KINDS;
 use berth_wire::message;
 use berth_wire::message::{Message, Remedy, shell_word};
-use berth_wire::stacks::CONVERSION;
 
 use super::status::StackStatus;
 use crate::definitions::Network;
@@ -96,7 +95,7 @@ impl Project {
     /// until `down`.
     ///
     /// # Errors
-    /// If its stack exists and cannot do what it needs, another stack has its name, or a host is too old.
+    /// If its stack exists and cannot do what it needs, or another stack has its name.
     pub fn kind(
         &self,
         status: &StackStatus,
@@ -116,7 +115,7 @@ impl Project {
             if !wants_stack || plain_flag.is_some() {
                 return Ok(ProjectKind::Plain(None));
             }
-            if let Some(reason) = self.conversion_obstacle(status, existing) {
+            if let Some(reason) = self.conversion_obstacle(existing) {
                 return Ok(ProjectKind::Plain(Some(reason)));
             }
             status.refuse_docker_stack(name)?;
@@ -135,28 +134,19 @@ impl Project {
                 remedies::down()
             ))),
             Some(reason) => Ok(ProjectKind::Plain(Some(reason.into()))),
-            None if status.unsupported.is_empty() => Ok(ProjectKind::Stack),
-            None => Err(ComposeError::Usage(message!(
-                "{}. To run the project as plain containers: {}",
-                status.why_unsupported(),
-                remedies::up().arg("--no-stack")
-            ))),
+            None => Ok(ProjectKind::Stack),
         }
     }
 
     /// The first reason why a stack cannot replace what the project has as plain containers.
-    fn conversion_obstacle(&self, status: &StackStatus, existing: &ExistingResources) -> Option<Message> {
+    fn conversion_obstacle(&self, existing: &ExistingResources) -> Option<Message> {
         // The project's own networks are created again, so their drivers do not count.
         let mut kept = existing.clone();
         kept.networks.retain(|network| !self.owns_network(network));
         if let Some(reason) = self.obstacle(&kept) {
             return Some(reason.into());
         }
-        if !status.unsupported.is_empty() {
-            return Some(status.why_unsupported());
-        }
-        self.guest(existing)
-            .or_else(|| self.keeps_plain(status, &existing.containers))
+        self.guest(existing).or_else(|| self.keeps_plain(&existing.containers))
     }
 
     fn owns_network(&self, network: &NetworkResource) -> bool {
@@ -187,7 +177,7 @@ impl Project {
     }
 
     /// Why `up` does not replace these containers by a stack; `None` if it may.
-    fn keeps_plain(&self, status: &StackStatus, containers: &[ContainerSummary]) -> Option<Message> {
+    fn keeps_plain(&self, containers: &[ContainerSummary]) -> Option<Message> {
         let is_declared = |volume: &str| self.volumes.values().any(|known| known.create.name == volume);
         let loss = |container: &ContainerSummary| {
             let name = service_name_of(container);
@@ -210,7 +200,7 @@ impl Project {
         let is_marked = containers
             .iter()
             .any(|container| container.labels.contains_key(CONVERTIBLE_LABEL));
-        let is_convertible = containers.is_empty() || (is_marked && status.abilities.contains(CONVERSION));
+        let is_convertible = containers.is_empty() || is_marked;
         let reason = containers.iter().find_map(loss);
         let reason = reason.or_else(|| (!is_convertible).then(|| "it already has containers".to_owned()))?;
         Some(message!(

@@ -21,7 +21,7 @@ const MAX_MISSED_POLLS: u32 = 100;
 const REMOVED: &str = "another client has removed it";
 const REPLACED: &str = "another client has changed it";
 
-/// What sending a spec would do, as `/berth/plans` says.
+/// What sending a spec would do, as the cluster's forecast says.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum DeployAction {

@@ -20,7 +20,7 @@ use crate::service::{Dependency, Mode};
 /// For this long after its last failure, a slot that runs again may still be in a crash loop.
 const CRASH_LOOP_SECS: i64 = 120;
 
-/// The services under a stack's name, and whether the cluster can run a stack.
+/// The services under a stack's name, and what Compose needs to know of the responding host.
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(from = "Advised<stacks::StackStatus>")]
 pub struct StackStatus {
@@ -83,7 +83,7 @@ impl StackStatus {
         self.services.iter().filter(|service| service.is_from_compose())
     }
 
-    /// What the cluster remembers of the project's binds. `None` at a host's own socket, and from an older host.
+    /// What the cluster remembers of the project's binds. `None` at a host's own socket.
     #[must_use]
     pub fn bind_record(&self) -> Option<&BindRecord> {
         self.binds.as_ref().filter(|_| self.is_cluster_socket)
@@ -93,11 +93,6 @@ impl StackStatus {
     #[must_use]
     pub fn message(&self, text: &str) -> Message {
         self.document.message(text)
-    }
-
-    /// Why the cluster cannot run a stack; empty if it can.
-    pub(super) fn why_unsupported(&self) -> Message {
-        self.message(&self.unsupported)
     }
 
     pub(crate) fn asked_host(&self) -> &str {

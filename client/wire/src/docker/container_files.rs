@@ -10,9 +10,6 @@ pub const FIELD: &str = "BerthFiles";
 /// The key of the resolved files in the field `Berth` of a stored request.
 pub const STORED_FIELD: &str = "Files";
 
-/// The ability of all hosts to provide them. An older host would store the field unencrypted, so it must not get it.
-pub const ABILITY: &str = "container-files";
-
 /// Files that a container gets as a task does: from a tmpfs, read-only, and with an owner and a mode.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(tag = "source", rename_all = "lowercase")]

@@ -2,7 +2,7 @@
 
 pub mod backups;
 mod containers;
-mod deploy;
+pub(crate) mod deploy;
 pub mod docker;
 pub mod forecast;
 pub mod https;
@@ -15,6 +15,5 @@ pub mod stacks;
 pub mod survey;
 
 pub use containers::{explain_placement, explain_placements, explain_rejection};
-pub use deploy::{plan_deploy, without_services};
 pub use rebalance::skipped_by_rebalance;
 pub use slots::{explain_service, explain_slots, unconfirmed_stops};

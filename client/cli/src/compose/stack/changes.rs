@@ -1,26 +1,15 @@
-//! Asks the cluster what each spec would change.
+//! What the cluster's forecast says that each spec would change.
 
-use std::sync::Arc;
-
-use berth_compose::stack::{DeployAction, ServicePlan, StackService, StackStatus};
+use berth_compose::stack::{DeployAction, ServicePlan, StackService};
 use berth_compose::{Volume, remedies};
-use berth_sdk::{EngineClient, SdkError};
+use berth_sdk::EngineClient;
 use berth_wire::forecast::{ProjectForecast, SpecChange};
 use berth_wire::message;
 use berth_wire::message::{Advised, Message, MessageError, Remedy};
-use berth_wire::reasons::ApiError;
-use berth_wire::stacks::SpecPlan;
 use serde_json::json;
-use tokio::sync::Semaphore;
 
-use super::stored::stored_spec;
-use crate::compose::calls;
 use crate::docker::proxies;
-use crate::exit::{FAILED, Failure};
 use crate::terminal::print_diagnostic;
-
-/// Each plan asks all hosts for an image. Further services wait their turn.
-const MAX_CONCURRENT_PLANS: usize = 16;
 
 /// What the cluster says that a spec would do.
 #[derive(Debug, Default)]
@@ -38,15 +27,6 @@ pub(super) struct Change {
     warnings: Vec<Message>,
 }
 
-struct Planner {
-    client: EngineClient,
-    /// The route, with its query.
-    path: String,
-    /// The names of the services that are removed before the deploy.
-    orphans: Vec<String>,
-    permits: Semaphore,
-}
-
 /// Whether it is a one-time job that ran before a rollback, which any write would run again.
 pub(super) fn is_skipped(change: &SpecChange) -> bool {
     change.action == "skip"
@@ -56,24 +36,7 @@ pub(super) fn action_of(change: &SpecChange) -> DeployAction {
     if is_skipped(change) {
         return DeployAction::None;
     }
-    read_action(&change.action)
-}
-
-fn read_action(action: &str) -> DeployAction {
-    serde_json::from_value(json!(action)).unwrap_or_default()
-}
-
-impl From<Advised<SpecPlan>> for Change {
-    fn from(plan: Advised<SpecPlan>) -> Self {
-        Self {
-            action: read_action(&plan.action),
-            is_skipped: false,
-            problems: messages(&plan, &plan.problems),
-            warnings: messages(&plan, &plan.warnings),
-            changes: plan.document.changes,
-            hosts: plan.document.hosts,
-        }
-    }
+    serde_json::from_value(json!(change.action)).unwrap_or_default()
 }
 
 /// Texts of a response, each with its remedies.
@@ -106,41 +69,6 @@ pub(super) fn read_changes(
     planned
 }
 
-/// Like [`read_changes`], for a daemon that plans each service alone. Fails if it would refuse any of them.
-pub(super) async fn plan_changes(
-    client: &EngineClient,
-    stack: &StackStatus,
-    services: Vec<ServicePlan>,
-    orphans: &[&StackService],
-) -> Result<Vec<(ServicePlan, Change)>, Failure> {
-    let removed = Vec::from_iter(orphans.iter().map(|orphan| orphan.id.as_str())).join(",");
-    let planner = Arc::new(Planner {
-        client: client.clone(),
-        path: format!("/berth/plans?hosts=1&without={removed}"),
-        orphans: orphans.iter().map(|orphan| orphan.name.clone()).collect(),
-        permits: Semaphore::new(MAX_CONCURRENT_PLANS),
-    });
-    let mut calls = Vec::new();
-    for mut service in services {
-        let (planner, stored) = (Arc::clone(&planner), stack.service(&service.target.name).cloned());
-        calls.push(berth_futures::spawn(async move {
-            match planner.plan(&mut service, stored).await {
-                Ok(change) => Ok((service, change)),
-                Err(Failure { code, error }) => Err(Failure {
-                    code,
-                    error: error.map(|error| error.context(format!("service {}", service.target.name))),
-                }),
-            }
-        }));
-    }
-    let mut planned: Vec<(ServicePlan, Change)> = Vec::new();
-    for call in calls {
-        planned.push(call.await??);
-    }
-    print_warnings(client, &planned);
-    Ok(planned)
-}
-
 fn print_warnings(client: &EngineClient, planned: &[(ServicePlan, Change)]) {
     for (service, change) in planned.iter().filter(|(_, change)| change.action == DeployAction::None) {
         if change.is_skipped {
@@ -160,48 +88,6 @@ fn print_warnings(client: &EngineClient, planned: &[(ServicePlan, Change)]) {
         print_diagnostic(
             "warning: the tasks of a stack do not get the proxies of Docker's config.json: set them in `environment`",
         );
-    }
-}
-
-impl Planner {
-    async fn plan(&self, service: &mut ServicePlan, stored: Option<StackService>) -> Result<Change, Failure> {
-        let _permit = self.permits.acquire().await?;
-        if let Some(stored) = &stored {
-            let old = stored_spec(&self.client, &stored.id).await?;
-            service.spec.task_template.force_update = old.fields().task_template.force_update;
-        }
-
-        // An older host ignores `without`, and a renamed service still has its port under its old name.
-        let is_expected = |error: &SdkError| self.conflicts_with_orphan(error);
-        let plan: Option<Advised<SpecPlan>> =
-            calls::post_unless(&self.client, &self.path, &service.spec, is_expected).await?;
-        let change = match plan {
-            Some(plan) => Change::from(plan),
-            None => Change {
-                action: if stored.is_some() {
-                    DeployAction::Update
-                } else {
-                    DeployAction::Create
-                },
-                ..Change::default()
-            },
-        };
-
-        let checked = check_service(&self.client, service, stored.as_ref(), change.action).await;
-        checked.map_err(|error| Failure::new(FAILED, error))?;
-        service.set_action(change.action);
-        Ok(change)
-    }
-
-    fn conflicts_with_orphan(&self, error: &SdkError) -> bool {
-        match ApiError::parse(&error.to_string()) {
-            Some(
-                ApiError::PortOfService(_, owner, ..)
-                | ApiError::RouteOfService(_, owner)
-                | ApiError::AliasOfService(_, owner),
-            ) => self.orphans.iter().any(|orphan| orphan == owner),
-            Some(ApiError::NoCluster(_)) | None => false,
-        }
     }
 }
 

@@ -161,8 +161,7 @@ impl Request<'_> {
         let files = secrets::compare_all(self.client, &prepared.specs.files).await?;
 
         let is_well = |service: &ServicePlan| stack.service(&service.target.name).is_some_and(StackService::is_well);
-        Ok(prepared.verdict.forecast.is_some()
-            && prepared.specs.services.iter().all(is_well)
+        Ok(prepared.specs.services.iter().all(is_well)
             && files.equal.len() == prepared.specs.files.len()
             && self.claim_of(&prepared, state, &files).changes.is_empty())
     }
@@ -211,7 +210,7 @@ impl Request<'_> {
             ..Claim::default()
         };
 
-        let changes = prepared.verdict.forecast.iter().flat_map(|forecast| &forecast.changes);
+        let changes = &prepared.verdict.forecast.changes;
         for (service, change) in prepared.specs.services.iter().zip(changes) {
             if service.target.is_forced || action_of(change) != DeployAction::None || files.changes(&service.spec) {
                 claim.changes.insert(in_cluster(&service.target.name));

@@ -9,7 +9,6 @@ use berth_wire::cluster::ServiceState;
 use berth_wire::docker::service::ServiceSpec;
 use berth_wire::https::is_https_label;
 use berth_wire::message;
-use berth_wire::message::Message;
 
 use super::changes::Change;
 use super::plan::Step;
@@ -42,23 +41,18 @@ pub(in crate::compose) async fn dry_run(request: &Request<'_>, state: &ProjectSt
     // Stuck services are shown with their problems, like the changed ones.
     prepared.verdict.stuck.clear();
     let mut hidden_by_service = leave_out_missing(client, &request.project.name, &mut prepared.specs).await?;
-    let plan = prepared.plan(request, &state.stack).await?;
+    let plan = prepared.plan(request, &state.stack).await;
     for orphan in &plan.remove_first {
         print_line(&format!("remove {}", orphan.name))?;
     }
 
     let project = &prepared.binds.project;
     let mut forecast = prepared.verdict.forecast;
-    for service in forecast
-        .iter_mut()
-        .flat_map(|forecast| &mut forecast.document.placement.services)
-    {
+    for service in &mut forecast.document.placement.services {
         // Hosts fetch an image only once it is deployed.
         service.image_source.clear();
     }
-    let forecast_summary = forecast
-        .as_ref()
-        .map(|forecast| Summary::new(forecast, Some(project), &state.images));
+    let forecast_summary = Summary::new(&forecast, Some(project), &state.images);
 
     let mut updated = BTreeSet::new();
     let mut code = 0;
@@ -81,11 +75,7 @@ pub(in crate::compose) async fn dry_run(request: &Request<'_>, state: &ProjectSt
         change.changes.extend(unseen.into_iter().map(str::to_owned));
         print_line(&describe(verb, &format!("{}_{name}", project.name), &change))?;
         if !change.problems.is_empty() {
-            let problem = match &forecast_summary {
-                Some(forecast_summary) => forecast_summary.shortage(name),
-                None => Message::join(&change.problems, "\n  "),
-            };
-            print_diagnostic(message!("service {name}: {}", problem));
+            print_diagnostic(message!("service {name}: {}", forecast_summary.shortage(name)));
             code = FAILED;
         }
         if matches!(verb, "create" | "update") {
@@ -93,15 +83,13 @@ pub(in crate::compose) async fn dry_run(request: &Request<'_>, state: &ProjectSt
         }
     }
 
-    if code == 0
-        && let Some(forecast) = &forecast
-    {
+    if code == 0 {
         let context = summary::Context {
             files: Some(project),
             images: &state.images,
             news: None,
         };
-        summary::print(client, forecast, context).await;
+        summary::print(client, &forecast, context).await;
         if !work.is_empty() {
             print_diagnostic("note: an image that is yet to be built or pulled may add a VOLUME or a health check");
         }
@@ -115,8 +103,8 @@ fn restarts_with_dependency(target: &Target, updated: &BTreeSet<String>) -> bool
     dependencies.any(|(name, dependency)| dependency.restart && updated.contains(name))
 }
 
-/// Prints the networks, secrets and configs to create, and takes them out of the specs, which `/berth/plans` would
-/// refuse. Also prints the secrets and configs that would get new data.
+/// Prints the networks, secrets and configs to create, and takes them out of the specs. Also prints the secrets and
+/// configs that would get new data.
 async fn leave_out_missing(
     client: &EngineClient,
     project: &str,

@@ -43,8 +43,7 @@ pub(super) struct Proposal<'a> {
 /// What the cluster says of a [`Proposal`].
 #[derive(Default)]
 pub(super) struct Verdict {
-    /// `None` if the daemon is too old.
-    pub(super) forecast: Option<Advised<ProjectForecast>>,
+    pub(super) forecast: Advised<ProjectForecast>,
     /// The unchanged services that get no host, each with its message. The others are deployed without them.
     pub(super) stuck: BTreeMap<String, Message>,
     /// Why the deploy must not begin.
@@ -164,9 +163,7 @@ impl<'a> Proposal<'a> {
 
     /// Checks the names and volumes of the services for which the forecast has found no obstacle.
     pub(super) async fn check_services(&self, client: &EngineClient, verdict: &Verdict) -> Result<(), Failure> {
-        let Some(forecast) = &verdict.forecast else {
-            return Ok(());
-        };
+        let forecast = &verdict.forecast;
         for (service, change) in self.plan.services.iter().zip(&forecast.changes) {
             if is_skipped(change) {
                 continue;
@@ -186,10 +183,9 @@ impl<'a> Proposal<'a> {
     }
 
     /// A changed service without a host prevents the deploy. An unchanged one is only left out, unless a changed
-    /// service would wait for it. Without a forecast, nothing is refused.
-    pub(super) fn judge(&self, forecast: Option<Advised<ProjectForecast>>) -> Verdict {
+    /// service would wait for it.
+    pub(super) fn judge(&self, forecast: Advised<ProjectForecast>) -> Verdict {
         let mut verdict = Verdict::default();
-        let Some(forecast) = forecast else { return verdict };
         let summary = Summary::new(&forecast, Some(self.project), &self.state.images);
 
         // The forecast has one change for each service of the request, in the same order.
@@ -219,7 +215,7 @@ impl<'a> Proposal<'a> {
             }
         }
 
-        verdict.forecast = Some(forecast);
+        verdict.forecast = forecast;
         verdict
     }
 }

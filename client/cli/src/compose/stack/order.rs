@@ -10,7 +10,6 @@ use berth_wire::order::{Claim, Command, NumberRequest, Standing, TICKET_HEADER, 
 use serde_json::json;
 
 use super::releases::{git_commit, user_at_machine};
-use crate::compose::calls;
 use crate::compose::state::percent_encode;
 use crate::documents;
 use crate::exit::{Failure, error_message};
@@ -27,7 +26,8 @@ pub(in crate::compose) struct Order {
 }
 
 impl Order {
-    /// Takes a number. `None` if the cluster gives none, as with older hosts. `directory` has the command's files.
+    /// Takes a number. `None` for the `down` of a project that the cluster does not know.
+    /// `directory` has the command's files.
     pub(in crate::compose) async fn take(
         client: &EngineClient,
         project: &str,
@@ -36,8 +36,8 @@ impl Order {
     ) -> Result<Option<Self>, Failure> {
         let path = format!("/berth/order/numbers/{}", percent_encode(project));
         let request = NumberRequest { command };
-        let taken: Option<TakenNumber> = calls::post_unless(client, &path, &request, calls::is_not_found).await?;
-        let Some(mut ticket) = taken.unwrap_or_default().ticket else {
+        let taken: TakenNumber = documents::post(client, &path, &request).await?;
+        let Some(mut ticket) = taken.ticket else {
             return Ok(None);
         };
 

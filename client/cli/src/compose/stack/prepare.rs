@@ -3,17 +3,15 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use berth_compose::stack::{DeployAction, ServicePlan, StackPlan, StackStatus};
+use berth_compose::stack::{DeployAction, StackPlan, StackStatus};
 use berth_compose::{Project, UpOptions};
 use berth_sdk::EngineClient;
 use berth_wire::forecast::ForecastRequest;
-use berth_wire::jobs::{TIME_LIMITS, TIMEOUT_LABEL};
 use berth_wire::message;
 use berth_wire::order::{PINS_LABEL, Pins};
-use berth_wire::stacks::HOOKS;
 use serde_json::json;
 
-use super::changes::{action_of, is_skipped, plan_changes, read_changes};
+use super::changes::{action_of, is_skipped, read_changes};
 use super::feasibility::{Proposal, Verdict};
 use super::order::Order;
 use super::plan::{DeployPlan, Step, Write};
@@ -41,7 +39,8 @@ pub(in crate::compose) struct Request<'a> {
     /// `--wait-timeout`.
     pub(in crate::compose) timeout: Option<Duration>,
     pub(in crate::compose) started: Instant,
-    /// `None` for a command without a number, which deploys what names mean at the time of each write.
+    /// `None` for what must overtake nothing: `run`, a dry run, and an `up` that changes nothing while the store takes
+    /// no writes. Names then mean what they do at the time of each write.
     pub(in crate::compose) order: Option<&'a Order>,
 }
 
@@ -82,7 +81,7 @@ fn pin_forecast(
 
 /// Adds what the other names of images have meant to the forecast.
 fn add_forecast_images(images: &mut BTreeMap<String, String>, project: &Project, specs: &StackPlan, verdict: &Verdict) {
-    let Some(forecast) = &verdict.forecast else { return };
+    let forecast = &verdict.forecast;
     for (service, change) in specs.services.iter().zip(&forecast.changes) {
         let name = &service.target.name;
         // A skipped job keeps its earlier image.
@@ -110,10 +109,8 @@ impl<'a> Request<'a> {
         pending: Option<&ImageWork<'_>>,
     ) -> Result<Prepared, Failure> {
         let prepared = self.translate(state, self.options, pending).await?;
-        let is_unchanged = prepared.verdict.forecast.as_ref().is_some_and(|forecast| {
-            let mut changes = forecast.changes.iter();
-            changes.all(|change| action_of(change) == DeployAction::None)
-        });
+        let mut changes = prepared.verdict.forecast.changes.iter();
+        let is_unchanged = changes.all(|change| action_of(change) == DeployAction::None);
         let is_forced = prepared
             .forecast_request
             .services
@@ -137,25 +134,6 @@ impl<'a> Request<'a> {
         let binds = binds::for_stack(self.client, self.project, state, options, self.args).await?;
         let project = &binds.project;
         let specs = project.plan_stack(&state.stack, &state.plain, &state.images, options)?;
-
-        let has_hooks = |service: &&ServicePlan| project.services[&service.target.name].hooks.label().is_some();
-        if let Some(service) = specs.services.iter().find(has_hooks)
-            && !state.stack.abilities.contains(HOOKS)
-        {
-            let name = &service.target.name;
-            return Err(Failure::usage(format!(
-                "service {name}: post_start and pre_stop need a newer berth on every host"
-            )));
-        }
-        let has_limit = |service: &&ServicePlan| project.services[&service.target.name].has_time_limit();
-        if let Some(service) = specs.services.iter().find(has_limit)
-            && !state.stack.abilities.contains(TIME_LIMITS)
-        {
-            let name = &service.target.name;
-            return Err(Failure::usage(format!(
-                "service {name}: {TIMEOUT_LABEL} needs a newer berth on every host"
-            )));
-        }
         project.check_stack_renames(&state.stack, &state.tasks, &state.plain, options)?;
 
         let proposal = Proposal::new(project, state, &specs, options, pending);
@@ -244,7 +222,7 @@ impl Prepared {
         } else {
             secrets::store(client, name, &self.specs.files).await?;
         }
-        if self.verdict.forecast.is_some() && !self.specs.files.is_empty() {
+        if !self.specs.files.is_empty() {
             // New data updates the services that mount it.
             self.verdict.forecast = fetch_forecast(client, name, &self.forecast_request).await?;
         }
@@ -252,11 +230,7 @@ impl Prepared {
     }
 
     /// The plan for the services that can get their hosts.
-    pub(super) async fn plan<'a>(
-        &mut self,
-        request: &Request<'a>,
-        stack: &'a StackStatus,
-    ) -> Result<DeployPlan<'a>, Failure> {
+    pub(super) async fn plan<'a>(&mut self, request: &Request<'a>, stack: &'a StackStatus) -> DeployPlan<'a> {
         let Request { client, project, .. } = *request;
         let services = std::mem::take(&mut self.specs.services);
         let mut plan = DeployPlan::new(client, &project.name, stack);
@@ -270,11 +244,7 @@ impl Prepared {
             },
         };
 
-        let changes = match &self.verdict.forecast {
-            Some(forecast) => read_changes(client, services, forecast),
-            None => plan_changes(client, stack, services, &plan.remove_first).await?,
-        };
-        for (mut service, change) in changes {
+        for (mut service, change) in read_changes(client, services, &self.verdict.forecast) {
             if request.order.is_some() {
                 let image = &project.services[&service.target.name].image;
                 let pins = pins_label(image, &self.images, &self.file_versions);
@@ -288,6 +258,6 @@ impl Prepared {
                 });
             }
         }
-        Ok(plan)
+        plan
     }
 }

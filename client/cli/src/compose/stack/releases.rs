@@ -17,7 +17,6 @@ use serde_json::json;
 
 use super::order::{blame, refuse_overtaken};
 use super::plan::DeployPlan;
-use super::stored::StoredService;
 use crate::args::{GlobalFlags, Output};
 use crate::compose::calls;
 use crate::compose::state::{ProjectState, percent_encode};
@@ -100,9 +99,7 @@ impl Recording {
                 true
             }
             Record::Deploy { is_whole, commit } => {
-                let Some(list) = fetch(client, project).await? else {
-                    return Ok(Self::Unchanged(ReleaseList::default()));
-                };
+                let list = fetch(client, project).await?;
                 // Files that equal what an interrupted deploy or a change by hand has left make that a release.
                 let confirms_state = *is_whole && !list.is_settled && !list.releases.is_empty();
                 if plan.changes_nothing() && !confirms_state {
@@ -165,7 +162,7 @@ impl Recording {
             Err(error) => print_diagnostic(message!("warning: release {number} stays unfinished: {}", error)),
         }
 
-        let list = fetch(client, project).await.ok().flatten().unwrap_or_default();
+        let list = fetch(client, project).await.unwrap_or_default();
         if let Err(mut failure) = result {
             if overtaker.is_some() {
                 // A rollback would undo the later command.
@@ -208,9 +205,8 @@ pub(super) fn path(project: &str) -> String {
     format!("/berth/releases/{}", percent_encode(project))
 }
 
-/// `None` if the daemon is too old for releases.
-pub(super) async fn fetch(client: &EngineClient, project: &str) -> Result<Option<ReleaseList>, Failure> {
-    calls::get_unless(client, &path(project), calls::is_not_found).await
+pub(super) async fn fetch(client: &EngineClient, project: &str) -> Result<ReleaseList, Failure> {
+    documents::get(client, &path(project)).await
 }
 
 /// The releases, for a command that needs a stack.
@@ -219,20 +215,15 @@ pub(super) async fn require(client: &EngineClient, project: &str) -> Result<Rele
     if let Some(error) = state.stack_error {
         return Err(error.into());
     }
-    let list = if state.stack.is_cluster_socket {
-        fetch(client, project).await?
-    } else {
-        None
-    };
-    match list {
-        Some(list) if state.stack.exists() || !list.releases.is_empty() => Ok(list),
-        None if state.stack.exists() => Err(Failure::usage(
-            "releases need a newer berth on the host: upgrade it".to_owned(),
-        )),
-        Some(_) | None => Err(Failure::usage(format!(
-            "project {project} does not run as a stack, so it has no releases"
-        ))),
+    if state.stack.is_cluster_socket {
+        let list = fetch(client, project).await?;
+        if state.stack.exists() || !list.releases.is_empty() {
+            return Ok(list);
+        }
     }
+    Err(Failure::usage(format!(
+        "project {project} does not run as a stack, so it has no releases"
+    )))
 }
 
 /// Deletes all releases, which frees their images and secret data.
@@ -246,7 +237,7 @@ pub(in crate::compose) async fn keep_images(
     project: &str,
     services: &[String],
 ) -> Result<bool, Failure> {
-    let rows = fetch(client, project).await?.unwrap_or_default().releases;
+    let rows = fetch(client, project).await?.releases;
     Ok(services.iter().any(|name| {
         rows.iter()
             .any(|row| row.images.contains_key(&format!("{project}_{name}")))
@@ -255,7 +246,7 @@ pub(in crate::compose) async fn keep_images(
 
 /// Whether the files may still be those of a release that has failed or was rolled back.
 pub(in crate::compose) async fn are_files_rejected(client: &EngineClient, project: &str) -> Result<bool, Failure> {
-    let list = fetch(client, project).await?.unwrap_or_default();
+    let list = fetch(client, project).await?;
     let has_failed = |last: &ReleaseRow| last.outcome == ReleaseOutcome::Failed && list.rollback_target.is_some();
     Ok(list
         .releases
@@ -269,7 +260,7 @@ pub(in crate::compose) async fn image_before_failure(
     project: &str,
     service: &StackService,
 ) -> Result<Option<String>, Failure> {
-    let list = fetch(client, project).await?.unwrap_or_default();
+    let list = fetch(client, project).await?;
     let is_good = |row: &&ReleaseRow| matches!(row.outcome, ReleaseOutcome::Succeeded | ReleaseOutcome::Found);
     let is_unfinished_job = service.is_job() && !service.is_well();
     if !list.rejected.contains(&service.name) && !is_unfinished_job {
@@ -288,12 +279,7 @@ pub(super) async fn rejected<'a>(
     let list = fetch(client, project).await?;
     let mut rejected = Vec::new();
     for service in services {
-        let is_rejected = if let Some(list) = &list {
-            list.rejected.contains(&service.name)
-        } else {
-            let stored = StoredService::fetch(client, &service.id).await?;
-            !service.is_job() && stored.is_update_paused()
-        };
+        let is_rejected = list.rejected.contains(&service.name);
         if is_rejected && service.is_job_or_finished() {
             return Err(Failure::usage(message!(
                 "job {} is that of a release that was rolled back. To run the one in the files: {}",

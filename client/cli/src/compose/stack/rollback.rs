@@ -45,7 +45,7 @@ pub(in crate::compose) async fn rollback(
 
         // An earlier command may have changed the stack and its releases until the stamp.
         let stamped_number = number;
-        let list = releases::fetch(client, project).await?.unwrap_or_default();
+        let list = releases::fetch(client, project).await?;
         number = target(project, requested, &list)?;
         plan = documents::get(client, &plan_path(number)).await?;
         if number != stamped_number {

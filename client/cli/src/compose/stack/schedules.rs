@@ -9,8 +9,8 @@ use berth_wire::jobs::{BegunRun, JobRun, RunState};
 use berth_wire::message;
 use berth_wire::message::{Message, Remedy};
 
-use super::stored::StoredService;
 use crate::compose::state::confirmed_stack_status;
+use crate::documents;
 use crate::exit::Failure;
 use crate::progress::Progress;
 use crate::terminal::as_single_line;
@@ -49,19 +49,8 @@ pub(super) async fn run_now(client: &EngineClient, project: &str, services: &[&S
 /// Returns the iteration of the new run.
 async fn begin(client: &EngineClient, job: &StackService) -> Result<u64, Failure> {
     let path = format!("/berth/services/{}/run", job.id);
-    match client.post_value(&path, &serde_json::json!(Empty)).await {
-        Ok(response) => Ok(serde_json::from_value::<BegunRun>(response)?.iteration),
-        Err(error) if error.engine_status() == Some(404) => {
-            // Either the service or the route is missing.
-            StoredService::fetch(client, &job.id).await?;
-            let name = job.compose_name();
-            Err(Failure::usage(message!(
-                "job {name}: running it now needs a newer berth on every host. To run it in a one-off container: {}",
-                Remedy::new("compose run --rm").arg(name)
-            )))
-        }
-        Err(error) => Err(error.into()),
-    }
+    let begun: BegunRun = documents::post(client, &path, &Empty).await?;
+    Ok(begun.iteration)
 }
 
 /// Polls until the run has ended. Returns `None` if it has succeeded, and otherwise what is wrong. A first attempt may

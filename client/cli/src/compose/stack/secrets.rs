@@ -97,7 +97,7 @@ impl Compared {
     }
 }
 
-/// Has the cluster compare `data` with what it has stored for `file`. `None` if it has nothing, or is too old for that.
+/// Has the cluster compare `data` with what it has stored for `file`. `None` if it has nothing.
 pub(super) async fn compare(
     client: &EngineClient,
     file: &ConfigOrSecret,

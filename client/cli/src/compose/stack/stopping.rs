@@ -15,7 +15,7 @@ use berth_wire::maps::CollectMap as _;
 use berth_wire::message;
 use berth_wire::message::{Message, Remedy, shell_word};
 
-use super::stored::{StoredService, stored_spec};
+use super::stored::stored_spec;
 use super::{not_deployed, warn_of_stop_timeout};
 use crate::args::ComposeStopArgs;
 use crate::compose::operations::container_display_name;
@@ -294,16 +294,7 @@ impl Direction {
     async fn send(&self, client: &EngineClient, service: &StackService) -> Result<(), Failure> {
         let route = self.route;
         let id = &service.id;
-        match calls::send(client, &format!("/berth/services/{id}/{route}"), &Empty).await {
-            Err(error) if error.engine_status() == Some(404) => {
-                // Either the service or the route is missing.
-                StoredService::fetch(client, id).await?;
-                Err(Failure::usage(format!(
-                    "compose {route} on a stack needs a newer berth on every host: until then, use scale and up"
-                )))
-            }
-            result => Ok(result?),
-        }
+        Ok(calls::send(client, &format!("/berth/services/{id}/{route}"), &Empty).await?)
     }
 
     /// Polls until the stop or start of `service` has ended, and keeps `service` current. Returns `None` on success,

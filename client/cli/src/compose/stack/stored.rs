@@ -16,16 +16,9 @@ pub(in crate::compose) struct StoredService {
     pub(in crate::compose) spec: StoredSpec,
     /// `None` if it has never been updated.
     pub(in crate::compose) previous_spec: Option<ServiceSpec>,
-    update_status: Option<UpdateStatus>,
 }
 
-#[derive(Deserialize)]
-#[serde(rename_all = "PascalCase")]
-struct UpdateStatus {
-    state: Option<String>,
-}
-
-/// A spec that can be sent back. It is serialized as it was received, with the fields that this version does not know,
+/// A spec that can be sent back. It is serialized as it was received, also the fields that Compose does not read,
 /// so that the cluster sees only the changes that its methods make.
 #[derive(Clone, Default, Deserialize)]
 #[serde(try_from = "Value")]
@@ -42,11 +35,6 @@ impl StoredService {
     /// Like [`Self::fetch`], with the cluster's default for each setting that the spec leaves out.
     pub(super) async fn fetch_with_defaults(client: &EngineClient, id: &str) -> Result<Self, Failure> {
         documents::get(client, &format!("/services/{id}?insertDefaults=true")).await
-    }
-
-    pub(super) fn is_update_paused(&self) -> bool {
-        let state = self.update_status.as_ref().and_then(|status| status.state.as_deref());
-        state == Some("paused")
     }
 }
 

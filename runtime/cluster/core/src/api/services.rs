@@ -9,11 +9,11 @@ use std::sync::Arc;
 
 use axum::Router;
 use axum::body::Bytes;
-use axum::extract::{Path, Query};
+use axum::extract::{DefaultBodyLimit, Path, Query};
 use axum::routing::{get, post};
 use berth_scheduler::network::ambiguous_names;
 use berth_scheduler::report::leftovers::{bind_warning, volume_warnings};
-use berth_scheduler::report::{docker, plan_deploy, unconfirmed_stops, without_services};
+use berth_scheduler::report::{docker, unconfirmed_stops};
 use berth_scheduler::services::commands::{self, Deploy};
 use berth_scheduler::services::https::{choose_port, password};
 use berth_scheduler::services::order::{self, Subject};
@@ -23,6 +23,7 @@ use berth_scheduler::services::writers::writer_warnings;
 use berth_scheduler::services::{protection, swarm_id};
 use berth_scheduler::{CommandError, State};
 use berth_wire::docker::nullable;
+use berth_wire::forecast::MAX_REQUEST_BYTES;
 use berth_wire::ids::{HostId, ServiceId};
 use berth_wire::labels::known;
 use berth_wire::maps::CollectMap as _;
@@ -54,8 +55,10 @@ pub(super) fn routes() -> Router<Arc<Cluster>> {
         .route("/berth/services/{id}/start", post(start))
         .route("/tasks", get(list_tasks))
         .route("/tasks/{id}", get(inspect_task))
-        .route("/berth/plans", post(plan))
-        .route("/berth/stacks/{name}/forecast", post(forecast::forecast))
+        .route(
+            "/berth/stacks/{name}/forecast",
+            post(forecast::forecast).layer(DefaultBodyLimit::max(MAX_REQUEST_BYTES)),
+        )
 }
 
 #[derive(Debug, Default, Deserialize)]
@@ -217,45 +220,6 @@ async fn update(
         }
     };
     json_response(&with_remedies(warnings, |warnings| json!({ "Warnings": warnings })))
-}
-
-#[derive(Debug, Deserialize)]
-struct PlanQuery {
-    #[serde(default)]
-    hosts: BoolQueryParam,
-    /// The IDs of the services that the client removes before the deploy, separated by commas.
-    #[serde(default)]
-    without: String,
-}
-
-/// Says what a deploy of the spec would do to the service of its name. Writes and pulls nothing.
-async fn plan(InCluster(joined): InCluster, Query(query): Query<PlanQuery>, body: Bytes) -> ApiResult {
-    // No write follows a plan without changes, so nothing else would notice an outdated view.
-    joined.store.confirmed_services_view().await?;
-
-    let request = DeployRequest::read(&joined, &body).await?;
-    let view = without_services(
-        &joined.store.snapshot(),
-        query.without.split(',').filter_map(ServiceId::from_field),
-    );
-
-    // The first pass only yields the name and the image to look up.
-    let parsed = request.prepare(&view, &Images::unknown())?.parsed;
-    let service = view.services.live().find(|service| service.name == parsed.name);
-    let id = service.map_or_else(new_service_id, |service| Ok(service.id.clone()))?;
-    let images = request.resolve_images(&joined, &id, &parsed, Pull::Never).await?;
-    let deploy = request.prepare(&view, &images)?;
-    let transaction = match service {
-        Some(service) => commands::update_service(&view, &id, service.generation, &deploy)?,
-        None => commands::create_service(&view, &id, &deploy)?,
-    };
-
-    let mut plan = plan_deploy(&view, &id, &transaction, query.hosts.0)?;
-    for warning in images.warnings {
-        let text = plan.record_and_render(warning);
-        plan.document.warnings.push(text);
-    }
-    json_response(&plan)
 }
 
 async fn remove(

@@ -1,18 +1,14 @@
 //! The route from which `berth compose` learns whether a project can be a stack, and how its services are doing.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use axum::Router;
 use axum::extract::{Path, Query};
 use axum::routing::get;
-use berth_scheduler::Feature;
 use berth_scheduler::report::stacks;
 use berth_scheduler::services::binds::current_record;
-use berth_wire::docker::container_files;
-use berth_wire::jobs::TIME_LIMITS;
 use berth_wire::message::Advised;
-use berth_wire::stacks::{CONVERSION, HOOKS, PROTECTION, StackStatus};
+use berth_wire::stacks::StackStatus;
 use serde::Deserialize;
 
 use super::{ApiResult, BoolQueryParam, InCluster, json_response, nest};
@@ -65,13 +61,6 @@ async fn describe(joined: &JoinedHost, stack: Option<&str>, query: &SocketQuery)
 
     let this_host = view.hosts.get(&joined.identity.id).into_iter();
     let former_ids = this_host.flat_map(|host| berth_scheduler::former_ids(host));
-    let reason_unsupported = Feature::ServicesV2.check(&view, "a Compose stack").err();
-
-    let mut abilities = BTreeSet::from([CONVERSION, HOOKS, TIME_LIMITS].map(str::to_owned));
-    if Feature::Teams.is_used(&view) || Feature::Teams.is_everywhere(&view) {
-        abilities.insert(container_files::ABILITY.to_owned());
-        abilities.insert(PROTECTION.to_owned());
-    }
 
     let protected = view.services.protections.keys();
     let protected = protected.filter(|project| stack.is_none_or(|name| name == project.as_str()));
@@ -79,13 +68,11 @@ async fn describe(joined: &JoinedHost, stack: Option<&str>, query: &SocketQuery)
     let mut advice = Advised::from(());
     let services = stacks::summaries(&view, stack).into_iter();
     let status = StackStatus {
-        abilities,
         host_id: joined.identity.id.to_string(),
         former_host_ids: former_ids.map(str::to_owned).collect(),
         is_cluster_socket: query.is_cluster_socket.0,
         has_network: view.network.active_range().is_some(),
         protected: protected.cloned().collect(),
-        unsupported: advice.record_and_render(reason_unsupported),
         binds: stack
             .filter(|_| !query.quorum.0)
             .map(|name| current_record(&view, name)),

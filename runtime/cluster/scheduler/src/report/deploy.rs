@@ -3,13 +3,9 @@
 use std::collections::BTreeSet;
 
 use berth_wire::ids::ServiceId;
-use berth_wire::message::Advised;
-use berth_wire::stacks::SpecPlan;
-use berth_wire::transaction::Transaction;
 use serde_json::{Map, Value};
 
 use crate::model::{CommandError, State};
-use crate::scheduler::Scheduler;
 use crate::services::commands::{image_ids, is_equivalent, live_service, remove_service, revision_of};
 use crate::services::{Deployment, Revision};
 
@@ -18,8 +14,7 @@ const REPLICAS: &str = "replicas";
 const CONTAINER_SPEC: &str = "ContainerSpec";
 
 /// The state once the services with these IDs are removed, for the plan of a deploy that begins with that.
-#[must_use]
-pub fn without_services(state: &State, ids: impl Iterator<Item = ServiceId>) -> State {
+pub(super) fn without_services(state: &State, ids: impl Iterator<Item = ServiceId>) -> State {
     let mut after = state.clone();
     for removal in ids.filter_map(|id| remove_service(state, &id, 0).ok()) {
         after.preview(&removal);
@@ -27,48 +22,9 @@ pub fn without_services(state: &State, ids: impl Iterator<Item = ServiceId>) -> 
     after
 }
 
-/// The response to `POST /berth/plans`, for the transaction that creates or updates the service `id`. `hosts`
-/// and `problems` are empty unless `with_hosts` is set.
-///
-/// # Errors
-/// If the transaction does not deploy that service.
-pub fn plan_deploy(
-    state: &State,
-    id: &ServiceId,
-    deploy: &Transaction,
-    with_hosts: bool,
-) -> Result<Advised<SpecPlan>, CommandError> {
-    let mut after = state.clone();
-    after.preview(deploy);
-    let (action, changes) = describe_change(state, &after, id)?;
-
-    let mut advice = Advised::from(());
-    let mut hosts = Vec::new();
-    let mut problems = BTreeSet::new();
-    if with_hosts {
-        let state_to_schedule = if action == Action::None { state } else { &after };
-        for slot in Scheduler::preview_hosts(state_to_schedule, id.as_str()) {
-            match slot {
-                Ok(host) => hosts.push(host),
-                Err(problem) => {
-                    problems.insert(advice.record_and_render(problem));
-                }
-            }
-        }
-    }
-
-    Ok(advice.with_document(SpecPlan {
-        action: action.as_str().to_owned(),
-        changes,
-        hosts,
-        problems,
-        warnings: Vec::new(),
-    }))
-}
-
 /// What a deploy does to a service.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Action {
+pub(crate) enum Action {
     Create,
     Update,
     /// Only the number of replicas changes.
@@ -77,7 +33,7 @@ pub(super) enum Action {
 }
 
 impl Action {
-    /// Its name in plans and forecasts.
+    /// Its name in forecasts.
     pub(super) fn as_str(self) -> &'static str {
         match self {
             Self::Create => "create",
@@ -89,7 +45,7 @@ impl Action {
 }
 
 /// The action that takes the service `id` from `state` to `after`, and the names of what differs, the image first.
-pub(super) fn describe_change(
+pub(crate) fn describe_change(
     state: &State,
     after: &State,
     id: &ServiceId,
@@ -193,9 +149,12 @@ mod tests {
         });
         let mut deploy = deploy_spec(image, new);
         deploy.revision_id = "new".to_owned();
-        let update = update_service(&state, &ServiceId::new("s1"), 1, &deploy).unwrap();
-        let plan = serde_json::json!(plan_deploy(&state, &ServiceId::new("s1"), &update, false).unwrap());
-        json!([plan["action"], plan["changes"]])
+        let id = ServiceId::new("s1");
+        let mut after = state.clone();
+        after.preview(&update_service(&state, &id, 1, &deploy).unwrap());
+
+        let (action, changes) = describe_change(&state, &after, &id).unwrap();
+        json!([action.as_str(), changes])
     }
 
     #[test]
@@ -220,15 +179,5 @@ mod tests {
         }
         let job = spec_with("Mode.ReplicatedJob", json!({}));
         assert_eq!(plan_update(&job, "1", &job), json!(["none", []]));
-    }
-
-    #[test]
-    fn says_why_no_host_fits() {
-        let spec = spec_with("TaskTemplate.Placement.Constraints", json!(["node.hostname==c"]));
-        let state = cluster();
-        let create = create_service(&state, &ServiceId::new("s1"), &deploy_spec("1", &spec)).unwrap();
-        let plan = serde_json::json!(plan_deploy(&state, &ServiceId::new("s1"), &create, true).unwrap());
-        assert_eq!(plan["action"], "create");
-        assert!(text(&plan["problems"][0]).starts_with("no suitable node"), "{plan}");
     }
 }

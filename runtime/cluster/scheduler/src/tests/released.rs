@@ -7,7 +7,7 @@ use imbl::OrdMap;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::report::plan_deploy;
+use crate::report::deploy::{Action, describe_change};
 use crate::services::commands::{Deploy, update_service};
 use crate::services::keys;
 use crate::services::parse::parse_spec;
@@ -105,8 +105,11 @@ fn deploying_a_stored_spec_changes_nothing() {
             now: service.updated + 1,
         };
         let writes = update_service(&state, &service.id, service.generation, &deploy).unwrap();
-        let plan = serde_json::json!(plan_deploy(&state, &service.id, &writes, false).unwrap());
-        assert_eq!(plan["action"], "none", "{}: {plan}", service.name);
+        let mut after = state.clone();
+        after.preview(&writes);
+
+        let change = describe_change(&state, &after, &service.id).unwrap();
+        assert_eq!(change, (Action::None, Vec::new()), "{}", service.name);
     }
 }
 

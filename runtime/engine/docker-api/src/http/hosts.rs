@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use axum::body::Body;
 use berth_engine::{ImageSource, Status};
+use berth_wire::forecast;
 use berth_wire::task_commands::ContainerCommand;
 use http::{Request, StatusCode};
 
@@ -41,7 +42,11 @@ pub(super) async fn handle(api: &Arc<Api>, path: &[&str], request: Request<Body>
     let (mut head, body) = request.into_parts();
     // The extensions refer to the client's connection, which the cluster's handler may outlive.
     head.extensions.clear();
-    let body = read_up_to(body, MAX_BODY_BYTES).await?;
+    let max_bytes = match path {
+        ["berth", "stacks", _, "forecast"] => forecast::MAX_REQUEST_BYTES,
+        _ => MAX_BODY_BYTES,
+    };
+    let body = read_up_to(body, max_bytes).await?;
     let response = hosts.handle(path, Request::from_parts(head, body)).await;
     response.ok_or_else(|| unhandled_route_error(method.as_str(), path))
 }

@@ -12,7 +12,7 @@ use berth_scheduler::report::forecast::{DeployStep, forecast_project, state_befo
 use berth_scheduler::services::commands::MAX_SERVICES;
 use berth_scheduler::services::https::password;
 use berth_scheduler::{RunState, State};
-use berth_wire::forecast::{Forecast, ForecastRequest, PlainDeploy, PlannedService, ProjectForecast};
+use berth_wire::forecast::{Forecast, ForecastRequest, MAX_CONTAINERS, PlainDeploy, PlannedService, ProjectForecast};
 use berth_wire::ids::{ContainerId, HostId};
 use berth_wire::message;
 use berth_wire::message::{Advised, Message};
@@ -31,8 +31,6 @@ use crate::identity::machine::now;
 
 /// Each service asks all hosts for its image. Further ones wait their turn.
 const MAX_CONCURRENT_LOOKUPS: usize = 16;
-/// Each new container takes a round of the scheduler. A larger deploy is refused.
-const MAX_CONTAINERS: usize = 2_000;
 
 #[derive(Debug, Deserialize)]
 pub(super) struct ForecastQuery {
