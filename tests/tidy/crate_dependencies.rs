@@ -16,7 +16,13 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("berth-tls", &["berth-futures", "berth-wire"]),
     (
         "berth-sdk",
-        &["berth-etcd3", "berth-futures", "berth-tls", "berth-wire"],
+        &[
+            "berth-etcd3",
+            "berth-futures",
+            "berth-tls",
+            "berth-upgrade",
+            "berth-wire",
+        ],
     ),
     ("berth-compose", &["berth-wire"]),
     ("berth-archive", &["berth-linux", "berth-wire"]),
@@ -146,6 +152,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "berth-plan",
             "berth-futures",
             "berth-tls",
+            "berth-upgrade",
             "berth-wire",
         ],
     ),

@@ -109,10 +109,11 @@ fn store_follows_engine(global: &GlobalFlags) -> bool {
 
 /// The client of the engine named on the command line.
 pub(crate) fn engine_client(global: &GlobalFlags) -> Result<EngineClient, Failure> {
-    Ok(match Target::resolve(global)? {
+    let client = match Target::resolve(global)? {
         Target::Direct(endpoint, tls) => EngineClient::new(endpoint).with_tls(tls),
         Target::Ssh(url) => EngineClient::new(url.endpoint()).with_connector(|| ssh::connect(Api::Engine)),
-    })
+    };
+    Ok(client.with_release_check())
 }
 
 /// The client of the store at the engine's host; `None` if `--endpoints` applies.

@@ -130,6 +130,14 @@ impl EngineClient {
         }
     }
 
+    /// Makes it refuse an engine that belongs to another release of Berth, before it has sent that a change.
+    #[must_use]
+    pub fn with_release_check(self) -> Self {
+        Self {
+            transport: self.transport.with_release_check(),
+        }
+    }
+
     /// Creates a client for the engine on a Unix socket.
     #[must_use]
     pub fn unix(path: &Path) -> Self {

@@ -13,6 +13,7 @@ mod local;
 #[doc(hidden)]
 pub mod log_merge;
 mod pool;
+mod release_check;
 mod streams;
 mod tls;
 mod transport;

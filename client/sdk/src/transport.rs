@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use berth_futures::boxed;
+use berth_upgrade::clients::needs_same_release;
 use bytes::Bytes;
 use http::header::{self, HeaderName, HeaderValue};
 use http::{HeaderMap, Method, Request, Response, StatusCode};
@@ -23,6 +24,7 @@ use tokio::time::timeout;
 use crate::endpoints::Endpoint;
 use crate::error::SdkError;
 use crate::pool::ConnectionPool;
+use crate::release_check::ReleaseCheck;
 use crate::streams::next_chunk;
 use crate::tls::{self, ClientTls, TlsProblem};
 
@@ -160,6 +162,8 @@ pub struct Transport {
     connector: Option<Arc<Connector>>,
     /// The name and value of a header that each request has.
     header: Option<(&'static str, Arc<str>)>,
+    /// Shared by all clones, so that a command asks once.
+    release_check: Option<Arc<AssertUnwindSafe<ReleaseCheck>>>,
 }
 
 impl Transport {
@@ -173,6 +177,7 @@ impl Transport {
             pool: None,
             connector: None,
             header: None,
+            release_check: None,
         }
     }
 
@@ -186,6 +191,13 @@ impl Transport {
     pub(crate) fn with_header(self, name: &'static str, value: &str) -> Self {
         Self {
             header: Some((name, value.into())),
+            ..self
+        }
+    }
+
+    pub(crate) fn with_release_check(self) -> Self {
+        Self {
+            release_check: Some(Arc::default()),
             ..self
         }
     }
@@ -246,6 +258,15 @@ impl Transport {
 
     /// Sends a request and returns once the response headers arrive.
     pub(crate) async fn open(&self, call: Call) -> Result<Response<Incoming>, SdkError> {
+        if let Some(check) = &self.release_check
+            && needs_same_release(call.method.as_str(), &call.path)
+        {
+            boxed(check.run(self, call.limit)).await?;
+        }
+        self.open_unchecked(call).await
+    }
+
+    pub(crate) async fn open_unchecked(&self, call: Call) -> Result<Response<Incoming>, SdkError> {
         boxed(async move {
             let limit = call.limit;
             let mut connection = self.open_connection(limit).await?;

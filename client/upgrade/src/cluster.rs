@@ -79,7 +79,7 @@ pub fn can_take_part(release: &str) -> bool {
 }
 
 /// The major and the minor number of a release.
-fn series(release: &str) -> Option<(u32, u32)> {
+pub(crate) fn series(release: &str) -> Option<(u32, u32)> {
     let mut numbers = release.split('.').map(str::parse);
     Some((numbers.next()?.ok()?, numbers.next()?.ok()?))
 }

@@ -15,6 +15,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use berth_futures::boxed;
+use berth_upgrade::clients::refused_client;
 use berth_wire::cluster::HostDocument;
 use berth_wire::ids::HostId;
 use berth_wire::message::Fragment as _;
@@ -264,6 +265,11 @@ impl Router {
 
             pipelined = head.prepare_keep_alive(&mut client).await?;
             let served = match caller {
+                // The engine words the refusal.
+                _ if self.refuses_client(&head) => {
+                    let route = self.forward_locally(&head);
+                    boxed(self.dispatch(&head, &mut client, Ok(route))).await
+                }
                 Some(caller) => self.serve_project_request(head, &mut client, caller).await,
                 None => boxed(self.serve_request(head, &mut client)).await,
             };
@@ -277,6 +283,11 @@ impl Router {
             }
         }
         Ok(())
+    }
+
+    fn refuses_client(&self, head: &RequestHead) -> bool {
+        let user_agent = head.header("user-agent").unwrap_or_default();
+        refused_client(self.identity.version(), user_agent, &head.method, &head.target).is_some()
     }
 
     async fn refuse_body(&self, client: &mut UnixStream, error: &BodyTooLarge) -> io::Result<()> {

@@ -4,6 +4,7 @@ pub(crate) mod client_frame;
 pub(crate) mod engine_api;
 pub(crate) mod engines;
 pub(crate) mod first_request;
+pub(crate) mod forwarded_head;
 #[cfg(any(test, fuzzing))]
 pub(crate) mod fuzz;
 pub(crate) mod http;

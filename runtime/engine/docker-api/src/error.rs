@@ -60,6 +60,9 @@ pub(crate) enum Failure {
     /// The engine rejected the request.
     #[error(transparent)]
     Engine(#[from] berth_engine::Failure),
+    /// The client is `berth` of another release.
+    #[error("{0}")]
+    OtherRelease(Message),
     #[error("Invalid signal: {0}")]
     BadSignal(String),
     #[error("Cannot kill container: {container}: The linux daemon does not support signal {number}")]
@@ -153,7 +156,7 @@ impl Fragment for Failure {
     fn to_message(&self) -> Message {
         match self {
             Self::Engine(failure) => failure.to_message(),
-            Self::Denied(message) | Self::Task(message) => message.clone(),
+            Self::Denied(message) | Self::OtherRelease(message) | Self::Task(message) => message.clone(),
             Self::NoCluster => no_cluster(),
             Self::RouteWithoutService => route_without_service(),
 

@@ -57,6 +57,7 @@ mod lifecycle;
 mod logs;
 mod metrics;
 mod networks;
+mod own_client;
 mod params;
 mod paths;
 mod people;
@@ -164,10 +165,11 @@ pub(crate) async fn serve(api: Arc<Api>, request: Request<Body>) -> Result<Respo
     let is_head = request.method() == Method::HEAD;
 
     let person = request.extensions().get::<FromPerson>().cloned();
-    let result = match (person, request.extensions().get()) {
-        (Some(caller), _) => people::serve(&api, &caller, request).await,
-        (None, Some(ForCluster)) => cluster_port::proxy(&api, request).await,
-        (None, None) => route(api, request).await,
+    let result = match (own_client::refusal(&api, &request), person, request.extensions().get()) {
+        (Some(refusal), ..) => Err(refusal),
+        (None, Some(caller), _) => people::serve(&api, &caller, request).await,
+        (None, None, Some(ForCluster)) => cluster_port::proxy(&api, request).await,
+        (None, None, None) => route(api, request).await,
     };
     let mut response = result.unwrap_or_else(|failure| error::error_response(&failure));
     if is_head {
@@ -198,6 +200,7 @@ async fn route(api: Arc<Api>, request: Request<Body>) -> ApiResult {
         ("GET", ["version"]) => system::version(&api),
         ("GET", ["metrics"]) => metrics::metrics(&api).await,
         ("GET", ["berth", "crashed"]) => metrics::crashed_containers(&api).await,
+        ("GET", ["berth", "client"]) => own_client::download().await,
         ("POST", ["berth", "paths"]) => paths::probe(&api, request).await,
         ("GET" | "POST", ["berth", "binds", name, "local"]) => binds::handle(&api, name, request).await,
         ("GET", ["system", "df"]) => disk::usage(&api).await,

@@ -50,6 +50,7 @@ use crate::state::ClusterStore;
 use crate::state::recovery::Epoch;
 use crate::transport::client_frame;
 use crate::transport::first_request::{FirstRequest, reject};
+use crate::transport::forwarded_head::read_admitted;
 use crate::transport::http::JSON_MEDIA_TYPE;
 use crate::transport::outbound;
 use crate::transport::relay::Upstreams;
@@ -193,7 +194,9 @@ impl PeerServer {
         let forwarding = async {
             if service == PeerService::Engine {
                 let _permit = timeout(HANDSHAKE_TIMEOUT, limits.engine.acquire()).await?;
-                self.forward_to_engine(&mut stream, &host, &[]).await
+                self.require_host(&host).await.map_err(io::Error::other)?;
+                let head = Box::pin(read_admitted(&mut stream)).await?;
+                self.forward_to_engine(&mut stream, &host, &head).await
             } else if service == PeerService::Image {
                 let _permit = timeout(HANDSHAKE_TIMEOUT, limits.engine.acquire()).await?;
                 self.send_image(&mut stream, &host).await

@@ -6,7 +6,7 @@ use std::io;
 use berth_access_port::CLIENT_HEADER;
 use berth_wire::order::TICKET_HEADER;
 use bytes::Bytes;
-use http::header::{ACCEPT, CONTENT_LENGTH, CONTENT_TYPE, UPGRADE, USER_AGENT};
+use http::header::{ACCEPT, CONTENT_LENGTH, CONTENT_TYPE, HOST, UPGRADE, USER_AGENT};
 use http::{HeaderName, HeaderValue, Method, Request, Response, StatusCode, Uri};
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
@@ -67,6 +67,9 @@ pub(super) struct ForwardedRequest {
     /// The `Accept` header.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     accept: Option<String>,
+    /// The `Host` header.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    host: Option<String>,
     /// The `User-Agent` header.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     user_agent: Option<String>,
@@ -223,6 +226,7 @@ impl ForwardedRequest {
             credentials: text(REGISTRY_AUTH_HEADER),
             registries: text(REGISTRY_CONFIG_HEADER),
             accept: text(ACCEPT.as_str()),
+            host: text(HOST.as_str()),
             user_agent: text(USER_AGENT.as_str()),
             audited_client: text(CLIENT_HEADER),
             secrets: text(SECRETS_HEADER),
@@ -277,6 +281,7 @@ impl ForwardedRequest {
             (SESSION_ID_HEADER, self.session),
             (TICKET_HEADER, self.ticket),
             (ACCEPT.as_str(), self.accept),
+            (HOST.as_str(), self.host),
             (USER_AGENT.as_str(), self.user_agent),
             (CLIENT_HEADER, self.audited_client),
         ];

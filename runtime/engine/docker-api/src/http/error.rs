@@ -52,6 +52,7 @@ fn error_status(failure: &Failure) -> StatusCode {
         | Failure::Body(_)
         | Failure::TooNew(_)
         | Failure::TooOld(_)
+        | Failure::OtherRelease(_)
         | Failure::EmptyConfig
         | Failure::RouteWithoutService
         | Failure::UnknownLabel(_)

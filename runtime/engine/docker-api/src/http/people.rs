@@ -162,7 +162,7 @@ fn is_read(method: &str, path: &str) -> bool {
                 "berth",
                 "hosts" | "crashed" | "placements" | "moves" | "authority" | "network" | "stacks" | "https"
             ]
-            | ["berth", "problems" | "history"]
+            | ["berth", "problems" | "history" | "client"]
             | ["berth", "history" | "https", "local"]
             | ["berth", "placements" | "stacks" | "releases" | "drains", _]
             | ["berth", "backups", "policies", _]
