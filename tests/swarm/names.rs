@@ -27,7 +27,7 @@ fn volume_name_resolves_to_the_same_data_from_every_host() {
     first.ok(&["volume", "create", "data"]);
     assert_eq!(hosts.docker(0)[0].ok(&["volume", "ls", "-q"]), "");
     assert_eq!(run_with_data_volume(&first, &[], "cat /data/table").ok(), "rows");
-    // Create an empty volume with the same name on another host, as older versions did.
+    // Create an empty volume with the same name on another host.
     hosts.docker(0)[0].ok(&["volume", "create", "data"]);
     for docker in [&second, &first] {
         assert_eq!(run_with_data_volume(docker, &[], "cat /data/table").ok(), "rows");

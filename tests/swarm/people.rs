@@ -178,7 +178,6 @@ fn first_grant_opens_the_ports(hosts: &Hosts) {
         "{warnings}"
     );
     assert!(warnings.contains("host \"host2\": serves keys without"), "{warnings}");
-    assert!(warnings.contains("cannot join this cluster"), "{warnings}");
     let line = "who=host action=access.grant object=\"ops role=admin fingerprint=";
     assert!(hosts.log(GATEWAY).contains(line));
     assert_eq!(warnings.lines().count(), 3, "{warnings}");

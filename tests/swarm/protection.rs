@@ -55,7 +55,7 @@ fn join_and_leave_compare_authentication() {
     messages(&hosts, 0, "-u root:pw role grant guest --path /* --readwrite");
     assert_rejected("requires authentication to write /*");
     assert!(!hosts.log(0).contains("a host has joined"));
-    // This role does not fit in the request, so the joining host compares the stores, as it does for an older member.
+    // This role does not fit in the request, so the joining host compares the stores.
     for number in 0..9 {
         messages(
             &hosts,

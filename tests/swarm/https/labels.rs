@@ -7,8 +7,6 @@ use std::os::unix::fs::{FileExt, MetadataExt};
 use berth_harness::{Hosts, need_root};
 
 use super::*;
-use crate::join::cluster_key_request;
-use crate::services::percent_encode;
 
 /// The specs of all services, and the routes.
 fn state(site: &Site) -> [Value; 2] {
@@ -345,30 +343,4 @@ fn a_host_that_has_missed_a_password_is_a_problem() {
     site.hosts_mut().start_host(2, "host2");
     site.expect_status(0);
     assert_eq!(site.status(2, &format!("https://{SHOP}/")), "401");
-}
-
-#[test]
-fn older_host_blocks_the_first_route() {
-    let mut site = Site::start(2);
-    let config = fs::read(site.hosts().path(1, "data/cluster/host.json")).unwrap();
-    let config: Value = serde_json::from_slice(&config).unwrap();
-    let key = format!("hosts/{}", config["id"].as_str().unwrap());
-    assert!(site.hosts_mut().process(1).stop().success());
-    let stored = cluster_key_request(site.hosts(), "GET", &key, "").json();
-    let mut record: Value = serde_json::from_str(stored["node"]["value"].as_str().unwrap()).unwrap();
-    record["facts"].as_object_mut().unwrap().remove("https").unwrap();
-    let form = format!("value={}", percent_encode(&record.to_string()));
-    cluster_key_request(site.hosts(), "PUT", &key, &form);
-    let has_support = |site: &Site| {
-        let rows = crate::fetch_json_list(site.hosts(), 0, "/berth/hosts");
-        rows[1]["host"]["facts"]["https"].is_string()
-    };
-    expect_eq(|| has_support(&site), false);
-    site.create("shop", SHOP, "")
-        .assert_fails("needs a newer berth on every host: upgrade or remove host1");
-    assert_eq!(state(&site), [json!([]), json!([])]);
-
-    site.hosts_mut().start_host(1, "host1");
-    expect_eq(|| has_support(&site), true);
-    site.open_shop("");
 }

@@ -37,13 +37,13 @@ fn access_is_on_only_in_a_new_store_and_follows_the_cluster() {
     restore(&mut hosts, &new);
     expect_access(&hosts, 0, &apps[0], "on");
 
-    // Like an older version, berth store writes no setting.
+    // `berth store` writes no setting.
     let scratch = Scratch::new();
     let store = Store::start(&berth(), &scratch);
     berth().run(&["--endpoints", &store.url(), "backup", &old]).ok();
     restore(&mut hosts, &old);
     put_key(&hosts, 0, "projects/shop/_password", "private");
-    // A marker that an interrupted first start left to an older version.
+    // The marker of an interrupted first start, in a store that has been used since.
     assert!(hosts.process(0).stop().success());
     std::fs::write(hosts.path(0, "data/store/is-new"), "").unwrap();
     hosts.start_host(0, "host0");
@@ -63,10 +63,7 @@ fn access_is_on_only_in_a_new_store_and_follows_the_cluster() {
     hosts.join_all();
     expect_closed(watch);
     expect_access(&hosts, 1, &apps[1], "off");
-    let warnings = hosts.run_berth(1, &turn_on).stderr;
-    for expected in ["cannot join this cluster", "until you recreate them"] {
-        assert!(warnings.contains(expected), "{warnings}");
-    }
+    hosts.run_berth(1, &turn_on).ok();
     assert!(hosts.log(1).contains("action=access.containers object=\"on\""));
     expect_access(&hosts, 0, &apps[0], "on");
     expect_access(&hosts, 1, &apps[1], "on");
