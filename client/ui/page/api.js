@@ -20,10 +20,11 @@ export const CLEARED = 401;
 /** The user's name, Authorization header and v3 token, kept only in memory. */
 let user = null;
 
-const NEEDS_SUDO = 'not permitted for this user of the host, so run "sudo berth ui"';
-
 /** A failed request. `status` is 0 if there was no response; `code` is the keys API error code. */
 export class RequestError extends Error {
+  /** Whether only another user of the host is allowed, so that no password helps. */
+  needsSudo = false;
+
   constructor(message, status = 0, code = 0, index = 0) {
     super(message);
     Object.assign(this, { status, code, index });
@@ -32,11 +33,6 @@ export class RequestError extends Error {
   /** Whether another user might be allowed. */
   get isUnauthorized() {
     return this.status === 401;
-  }
-
-  /** Whether that is another user of the host, so that no password helps. */
-  get needsSudo() {
-    return this.message === NEEDS_SUDO;
   }
 }
 
@@ -137,9 +133,10 @@ function parseError(status, text) {
   const description = [parsed.message, parsed.cause].filter(Boolean).join(': ') || text.trim().slice(0, 200);
   const isV3Denial = /^etcdserver: (permission denied|user name is empty)/.test(description);
   // The holder of a grant needs another role, not a password.
-  if (status === 401 && parsed.cause?.startsWith('person ')) return new RequestError(parsed.cause, 403);
-  if (status === 401 && (parsed.cause ?? parsed.message)?.startsWith('local user ')) {
-    return new RequestError(NEEDS_SUDO, 401, parsed.errorCode);
+  if (parsed.reason?.kind === 'role_too_low') return new RequestError(parsed.cause ?? parsed.message, 403);
+  if (parsed.reason?.kind === 'ordinary_user') {
+    const advice = 'not permitted for this user of the host, so run "sudo berth ui"';
+    return Object.assign(new RequestError(advice, 401, parsed.errorCode), { needsSudo: true });
   }
   if (status === 401 || isV3Denial) return new RequestError('not permitted', 401, parsed.errorCode);
   if (status === 501) return new RequestError('this gateway is read-only', status);

@@ -22,6 +22,8 @@ use std::ops::Deref;
 
 use serde::{Deserialize, Serialize};
 
+use crate::reasons::Reason;
+
 pub use layout::WIDTH;
 pub use remedy::{Remedies, Remedy};
 pub use spelling::closest_name;
@@ -41,7 +43,7 @@ macro_rules! message {
     }};
 }
 
-/// A text with its cause and remedies. As JSON it is Docker's error body, with two more fields if it has values for
+/// A text with its cause and remedies. As JSON it is Docker's error body, with further fields if it has values for
 /// them.
 ///
 /// It does not implement `Display`, since `format!` would silently drop those values. Use [`message!`](crate::message!).
@@ -52,6 +54,8 @@ pub struct Message {
     text: String,
     #[serde(skip_serializing_if = "Option::is_none")]
     cause: Option<Cow<'static, str>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    reason: Option<Box<Reason>>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     remedies: Vec<Remedy>,
 }
@@ -62,6 +66,7 @@ struct ReceivedMessage {
     #[serde(default)]
     message: String,
     cause: Option<String>,
+    reason: Option<Box<Reason>>,
     #[serde(default)]
     remedies: Vec<Remedy>,
 }
@@ -70,6 +75,7 @@ impl From<ReceivedMessage> for Message {
     fn from(received: ReceivedMessage) -> Self {
         Self {
             cause: received.cause.map(Cow::Owned),
+            reason: received.reason,
             ..Self::received(&received.message, &received.remedies)
         }
     }
@@ -113,6 +119,12 @@ impl Message {
         self.cause.as_deref()
     }
 
+    /// What programs act on, in place of the text.
+    #[must_use]
+    pub fn reason(&self) -> Option<&Reason> {
+        self.reason.as_deref()
+    }
+
     /// The advised commands, from the one that loses least.
     #[must_use]
     pub fn remedies(&self) -> &[Remedy] {
@@ -128,7 +140,16 @@ impl Message {
         }
     }
 
-    /// The same cause and remedies in another text, such as one that quotes this one.
+    /// Sets the reason, in place of that of any fragment.
+    #[must_use]
+    pub fn with_reason(self, reason: impl Into<Option<Reason>>) -> Self {
+        Self {
+            reason: reason.into().map(Box::new),
+            ..self
+        }
+    }
+
+    /// The same cause, reason and remedies in another text, such as one that quotes this one.
     #[must_use]
     pub fn with_text(self, text: String) -> Self {
         Self { text, ..self }
@@ -171,10 +192,11 @@ impl Message {
         joined
     }
 
-    /// Takes on a fragment's remedies, and its cause if this message has none. Returns the fragment's text.
+    /// Takes on a fragment's remedies, and its cause and reason if this message has none. Returns the fragment's text.
     pub fn adopt(&mut self, fragment: &dyn Fragment) -> String {
         let fragment = fragment.to_message();
         self.cause = self.cause.take().or(fragment.cause);
+        self.reason = self.reason.take().or(fragment.reason);
         for remedy in fragment.remedies {
             if !self.remedies.contains(&remedy) {
                 self.remedies.push(remedy);
@@ -224,8 +246,8 @@ impl Fragment for Remedy {
     fn to_message(&self) -> Message {
         Message {
             text: self.quoted(),
-            cause: None,
             remedies: vec![self.clone()],
+            ..Message::default()
         }
     }
 }

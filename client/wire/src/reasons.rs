@@ -4,6 +4,78 @@
 
 use std::fmt;
 
+use serde::{Deserialize, Serialize};
+
+/// What a [`Message`] says, as far as a program acts on it. Hosts are given by name.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(tag = "kind", rename_all = "snake_case")]
+pub enum Reason {
+    // Why a container or slot does not leave its host.
+    /// Its data is there.
+    Volume {
+        /// The volume's name.
+        name: String,
+    },
+    /// No other host can take it.
+    NoHostFits,
+    /// Nothing would start it after a reboot, so nothing starts it elsewhere.
+    NoRestartPolicy,
+    /// It does not run.
+    NotRunning,
+    /// It did not run when its host was drained.
+    StartedAfterDrain,
+    /// It did not fail over while its host was down.
+    HostWasSilent,
+
+    // What a container or slot waits for.
+    /// It does not fail over from its lost host.
+    LostHost {
+        /// That host.
+        host: String,
+        /// Whether [`Self::NoRestartPolicy`] is all that keeps it there.
+        lacks_restart_policy: bool,
+    },
+    /// Its volume is on a lost host.
+    LostVolume {
+        /// That host.
+        host: String,
+        /// The volume's name.
+        volume: String,
+    },
+    /// Its next host is fetching its image.
+    Image {
+        /// That host.
+        host: String,
+    },
+    /// An attempt has failed, and is repeated for as long as it fails.
+    Retry,
+    /// Better data exists, or existed, elsewhere. Hosts repeat a start that has failed for this reason.
+    AwaitsData,
+
+    // Why a task, a deploy or a backup has failed.
+    /// The task has exceeded its `berth.timeout`.
+    TimedOut,
+    /// A task of the deploy has failed.
+    TaskFailed {
+        /// The task's ID as Docker shows it, with which its container's ID begins.
+        task: String,
+    },
+    /// The backups of some data have failed or are overdue.
+    BackupsFail,
+
+    // Why a request is rejected.
+    /// The host belongs to no cluster.
+    NoCluster,
+    /// The role of the caller's grant does not allow it.
+    RoleTooLow,
+    /// The caller is a user of the host who may not use its engine.
+    OrdinaryUser,
+
+    /// Nothing that a program acts on.
+    #[serde(other)]
+    Other,
+}
+
 /// Declares enums whose variants each have a template, with one `{}` per field.
 macro_rules! codecs {
     ($($(#[$doc:meta])* $name:ident { $($variant:ident $(($($field:ident),+))? = $template:literal,)+ })+) => {$(

@@ -11,6 +11,7 @@ use berth_wire::access::{ClientInfo, Identity, Person, RESERVED_DIRECTORY, Role,
 use berth_wire::keys_labels::{KEYS_LABEL, KeysLabels};
 use berth_wire::message;
 use berth_wire::message::Message;
+use berth_wire::reasons::Reason;
 use bytes::Bytes;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -230,16 +231,16 @@ impl Client {
             Identity::Person(Person { name, role }) => message!(
                 "person {name:?}: the role {role} cannot {what}. That needs another grant: {}",
                 grant_remedy("admin")
-            ),
+            ).with_reason(Reason::RoleTooLow),
             Identity::Anonymous | Identity::Host | Identity::Certified(_) => match self.ordinary_user() {
                 Some(LocalUser { uid: Some(uid) }) => message!(
                     "local user {uid}: cannot {what}: only root and the users in the group of the engine's socket may, so \
                      use sudo"
-                ),
+                ).with_reason(Reason::OrdinaryUser),
                 Some(LocalUser { uid: None }) => message!(
                     "local user of an unknown ID: cannot {what}: its socket is closed, is bound to an interface or went \
                      through a NAT, or the kernel lacks the module tcp_diag. Connect directly, or load that module"
-                ),
+                ).with_reason(Reason::OrdinaryUser),
                 None => message!("no role may {what}"),
             },
         }

@@ -3,7 +3,7 @@
 use crate::clock::ClockOffsets;
 use crate::json;
 use berth_store::{Action, Event, Key, NodeView, Position, StoreError};
-use berth_wire::message::Remedy;
+use berth_wire::message::Message;
 use std::sync::Arc;
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
@@ -153,7 +153,7 @@ pub(crate) fn render_action_only(action: Action) -> Vec<u8> {
 }
 
 /// Renders an error response, with the remedies that its cause advises.
-pub(crate) fn render_error(error: &StoreError, remedies: &[Remedy]) -> Vec<u8> {
+pub(crate) fn render_error(error: &StoreError, denial: &Message) -> Vec<u8> {
     let mut out = Vec::with_capacity(BASE_CAPACITY);
     out.extend_from_slice(br#"{"errorCode":"#);
     json::write_u64(&mut out, u64::from(error.code));
@@ -169,19 +169,22 @@ pub(crate) fn render_error(error: &StoreError, remedies: &[Remedy]) -> Vec<u8> {
     }
     out.extend_from_slice(br#","index":"#);
     json::write_u64(&mut out, error.index);
-    write_remedies(&mut out, remedies);
+    write_values(&mut out, denial);
     out.extend_from_slice(b"}\n");
     out
 }
 
-/// Adds the field `remedies` to an open JSON object. Without any, the object stays as etcd has it.
-pub(crate) fn write_remedies(out: &mut Vec<u8>, remedies: &[Remedy]) {
-    if remedies.is_empty() {
-        return;
-    }
-    out.extend_from_slice(br#","remedies":"#);
+/// Adds a message's `reason` and `remedies` to an open JSON object. Without them, the object stays as etcd has it.
+pub(crate) fn write_values(out: &mut Vec<u8>, message: &Message) {
     // Serializing strings cannot fail.
-    out.extend(serde_json::to_vec(remedies).unwrap_or_default());
+    if let Some(reason) = message.reason() {
+        out.extend_from_slice(br#","reason":"#);
+        out.extend(serde_json::to_vec(reason).unwrap_or_default());
+    }
+    if !message.remedies().is_empty() {
+        out.extend_from_slice(br#","remedies":"#);
+        out.extend(serde_json::to_vec(message.remedies()).unwrap_or_default());
+    }
 }
 
 /// Converts Unix milliseconds to a date and time.

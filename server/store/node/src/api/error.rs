@@ -9,7 +9,7 @@ use axum::response::{IntoResponse, Response};
 use berth_replica::ReplyError;
 use berth_store::{StoreError, code};
 use berth_wire::failure::explained;
-use berth_wire::message::{Message, Remedy};
+use berth_wire::message::Message;
 use bytes::Bytes;
 use http::{HeaderValue, Method, Request, StatusCode, Version, header};
 
@@ -58,12 +58,12 @@ impl From<AdmissionError> for KeysError {
 }
 
 impl KeysError {
-    /// The commands that the error's cause advises.
-    fn remedies(&self) -> Vec<Remedy> {
+    /// A denial's message, whose reason and remedies go beside etcd's fields. It is empty for any other error.
+    fn denial(&self) -> Message {
         if let KeysError::Denied(cause) = self {
-            cause.remedies().to_vec()
+            Message::clone(cause)
         } else {
-            Vec::new()
+            Message::default()
         }
     }
 
@@ -119,9 +119,9 @@ impl KeysError {
 
     /// Builds the error response. `X-Etcd-Index` matches the body's index, and there are no Raft headers.
     pub(crate) fn into_api_response(self, cluster_id: &HeaderValue) -> ApiResponse {
-        let remedies = self.remedies();
+        let denial = self.denial();
         let (status, error) = self.into_status_and_error();
-        let mut response = ApiResponse::new(Body::Full(keys_render::render_error(&error, &remedies).into()));
+        let mut response = ApiResponse::new(Body::Full(keys_render::render_error(&error, &denial).into()));
         *response.status_mut() = status;
         let headers = response.headers_mut();
         headers.insert(header::CONTENT_TYPE, JSON_CONTENT_TYPE);
@@ -321,13 +321,13 @@ impl IntoResponse for RouteError {
                 return message_response(StatusCode::BAD_REQUEST, &message);
             }
             RouteError::Failed(failure) => {
-                let remedies = failure.remedies();
+                let denial = failure.denial();
                 let (status, error) = failure.into_status_and_error();
                 let text = match status {
                     StatusCode::INTERNAL_SERVER_ERROR => "Internal Server Error",
                     _ => &error.cause,
                 };
-                return advised_response(status, text, &remedies);
+                return advised_response(status, &denial.with_text(text.to_owned()));
             }
 
             RouteError::InvalidAuthRequest(reason) => (StatusCode::BAD_REQUEST, reason),
@@ -359,10 +359,10 @@ impl IntoResponse for RouteError {
                 return message_response(StatusCode::GONE, &message);
             }
             RouteError::Conflict(reason) => {
-                return advised_response(StatusCode::CONFLICT, reason.text(), reason.remedies());
+                return advised_response(StatusCode::CONFLICT, &reason);
             }
             RouteError::NoCurrentData(reason) => {
-                return advised_response(StatusCode::SERVICE_UNAVAILABLE, reason.text(), reason.remedies());
+                return advised_response(StatusCode::SERVICE_UNAVAILABLE, &reason);
             }
 
             RouteError::PeerUrlExists => (StatusCode::CONFLICT, "membership: peerURL exists"),
@@ -375,13 +375,13 @@ impl IntoResponse for RouteError {
 }
 
 fn message_response(status: StatusCode, message: &str) -> Response {
-    advised_response(status, message, &[])
+    advised_response(status, &message.into())
 }
 
-fn advised_response(status: StatusCode, message: &str, remedies: &[Remedy]) -> Response {
+fn advised_response(status: StatusCode, message: &Message) -> Response {
     let mut body = b"{\"message\":".to_vec();
-    json::write_string(&mut body, message.as_bytes());
-    keys_render::write_remedies(&mut body, remedies);
+    json::write_string(&mut body, message.text().as_bytes());
+    keys_render::write_values(&mut body, message);
     body.push(b'}');
     (status, [(header::CONTENT_TYPE, JSON_CONTENT_TYPE)], body).into_response()
 }
@@ -434,14 +434,14 @@ impl IntoResponse for LockError {
                     StatusCode::BAD_REQUEST,
                     text,
                     index,
-                    keys_render::render_error(&error, &[]),
+                    keys_render::render_error(&error, &Message::default()),
                 )
                     .into_response()
             }
             LockError::NotPermitted(failure) => {
-                let remedies = failure.remedies();
+                let denial = failure.denial();
                 let (status, error) = failure.into_status_and_error();
-                (status, text, keys_render::render_error(&error, &remedies)).into_response()
+                (status, text, keys_render::render_error(&error, &denial)).into_response()
             }
 
             LockError::Unreadable => {

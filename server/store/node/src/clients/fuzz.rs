@@ -12,6 +12,7 @@ use crate::keys_render;
 use crate::mutate::{Mutator, PrintInputOnPanic, ROUNDS, rounds};
 use crate::v2::keys_parse::{self, KeysRequest};
 use berth_store::{Command, Kind, code};
+use berth_wire::message::Message;
 use http::Method;
 use percent_encoding::percent_decode;
 use std::borrow::Cow;
@@ -270,7 +271,7 @@ fn requests_parse_or_fail_with_an_error_code() {
             Err(error) => {
                 assert!(codes.contains(&error.code), "{error:?}");
                 let rendered: serde_json::Value =
-                    serde_json::from_slice(&keys_render::render_error(&error, &[])).unwrap();
+                    serde_json::from_slice(&keys_render::render_error(&error, &Message::default())).unwrap();
                 assert_eq!(rendered["errorCode"], error.code);
                 "refused"
             }

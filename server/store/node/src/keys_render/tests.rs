@@ -3,6 +3,7 @@
 use super::{render_action_only, render_error, render_event, render_get_response};
 use crate::clock::ClockOffsets;
 use berth_store::{Action, Command, Condition, Key, Kind, Put, Store, StoreError};
+use berth_wire::message::Message;
 
 fn key(path: &str) -> Key {
     Key::parse(path).unwrap()
@@ -34,7 +35,7 @@ impl TestStore {
         let applied = self.store.apply(&Command { cluster_ms, kind });
         let rendered = match &applied {
             Ok(applied) => render_event(applied.event().unwrap(), self.times),
-            Err(store_error) => render_error(store_error, &[]),
+            Err(store_error) => render_error(store_error, &Message::default()),
         };
         String::from_utf8(rendered).unwrap()
     }
@@ -122,11 +123,14 @@ fn renders_expiration_and_ttl() {
 fn renders_errors_and_action_only_responses() {
     let text = |bytes: Vec<u8>| String::from_utf8(bytes).unwrap();
     assert_eq!(
-        text(render_error(&StoreError::new(300, "", 0), &[])),
+        text(render_error(&StoreError::new(300, "", 0), &Message::default())),
         "{\"errorCode\":300,\"message\":\"Raft Internal Error\",\"index\":0}\n"
     );
     assert_eq!(
-        text(render_error(&StoreError::history_cleared(14, 5, 1013), &[])),
+        text(render_error(
+            &StoreError::history_cleared(14, 5, 1013),
+            &Message::default()
+        )),
         "{\"errorCode\":401,\"message\":\"The event in requested index is outdated and cleared\",\
          \"cause\":\"the requested history has been cleared [14/5]\",\"index\":1013}\n"
     );
