@@ -15,6 +15,7 @@ use berth_wire::data::{Cause, Evidence, SaveCount};
 use berth_wire::docker::{CreateRequest, VolumeKind};
 use berth_wire::logs::{KeptEntry, KeptFilter};
 use berth_wire::maps::CollectMap as _;
+use berth_wire::message::MessageError;
 use tokio::sync::watch;
 
 #[derive(Debug)]
@@ -43,7 +44,7 @@ impl EngineContainers for InProcessEngine {
                 .containers()
                 .check_create(image, request)
                 .await
-                .map_err(io::Error::other)
+                .map_err(|failure| io::Error::other(MessageError((&failure).into())))
         })
     }
 

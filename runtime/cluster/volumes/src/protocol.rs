@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::io::{self, BufReader, Read, Write};
 
+use berth_wire::message::{Message, Remedy};
 use serde::{Deserialize, Serialize};
 
 use crate::attributes::Attributes;
@@ -150,8 +151,8 @@ impl<'a> Request<'a> {
     }
 }
 
-/// The body of the receiver's response, or its error message.
-pub(crate) type Response = Result<Vec<u8>, String>;
+/// The body of the receiver's response, or its error. An error's remedies are a last field, which may be absent.
+pub(crate) type Response = Result<Vec<u8>, Message>;
 
 /// Reads and writes frames, each of which starts with its length.
 pub(crate) struct Channel<S> {
@@ -191,10 +192,11 @@ impl<S: Read + Write> Channel<S> {
     }
 
     pub(crate) fn respond(&mut self, response: &Response) -> io::Result<()> {
+        let remedies = serde_json::to_vec(response.as_ref().err().map_or(&[][..], Message::remedies))?;
         self.write_frame(|out| {
             match response {
                 Ok(body) => out.number(0).bytes(body),
-                Err(message) => out.number(1).bytes(message.as_bytes()),
+                Err(message) => out.number(1).bytes(message.text().as_bytes()).bytes(&remedies),
             };
         })?;
         self.flush()
@@ -204,7 +206,10 @@ impl<S: Read + Write> Channel<S> {
         let mut fields = Decoder(self.read_frame()?);
         Ok(match (fields.number::<u64>()?, fields.bytes()?) {
             (0, body) => Ok(body.to_vec()),
-            (_, message) => Err(String::from_utf8_lossy(message).into_owned()),
+            (_, text) => {
+                let remedies: Vec<Remedy> = fields.bytes().map_or(Ok(Vec::new()), serde_json::from_slice)?;
+                Err(Message::received(&String::from_utf8_lossy(text), &remedies))
+            }
         })
     }
 
@@ -239,5 +244,45 @@ impl<S: Read + Write> Channel<S> {
         }
         self.stream.read_exact(&mut self.input[..length])?;
         Ok(&self.input[..length])
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::net::UnixStream;
+
+    use berth_wire::message;
+
+    use super::*;
+
+    fn channels() -> (Channel<UnixStream>, Channel<UnixStream>) {
+        let (near, far) = UnixStream::pair().unwrap();
+        (Channel::new(near), Channel::new(far))
+    }
+
+    #[test]
+    fn an_error_reaches_the_sender_with_its_remedies() {
+        let (mut sender, mut receiver) = channels();
+        let error = message!(
+            "its image is missing. Log in: {}",
+            Remedy::new("berth login").on_host("b")
+        );
+
+        receiver.respond(&Err(error.clone())).unwrap();
+
+        assert_eq!(sender.receive_response().unwrap(), Err(error));
+    }
+
+    #[test]
+    fn an_error_may_end_after_its_text() {
+        let (mut sender, mut receiver) = channels();
+
+        let encode = |out: &mut Encoder<'_>| {
+            out.number(1).bytes(b"the disk has failed");
+        };
+        receiver.write_frame(encode).unwrap();
+        receiver.flush().unwrap();
+
+        assert_eq!(sender.receive_response().unwrap(), Err("the disk has failed".into()));
     }
 }

@@ -56,8 +56,9 @@ impl<S: Read + Write> Receiver<S> {
         if let Err(error) = &result {
             let is_full = matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded);
             let prefix = if is_full { "not enough space: " } else { "" };
+            let message = berth_wire::failure::message(error).with_text(format!("{prefix}{error}"));
             // The error may be that the sender is gone.
-            drop(self.channel.respond(&Err(format!("{prefix}{error}"))));
+            drop(self.channel.respond(&Err(message)));
         }
         result
     }

@@ -6,6 +6,8 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use berth_wire::message::MessageError;
+
 use crate::blocks::BlockReader;
 use crate::contents::ContentSender;
 use crate::control::Control;
@@ -114,7 +116,9 @@ impl<S: Read + Write> Sender<S> {
 
     fn wait_for_response(&mut self) -> io::Result<Vec<u8>> {
         self.channel.flush()?;
-        self.channel.receive_response()?.map_err(io::Error::other)
+        self.channel
+            .receive_response()?
+            .map_err(|message| io::Error::other(MessageError(message)))
     }
 
     /// Replaces the error of a closed connection by the reason for which it was closed.
@@ -124,7 +128,7 @@ impl<S: Read + Write> Sender<S> {
             return error;
         }
         match self.channel.receive_response() {
-            Ok(Err(message)) => io::Error::other(message),
+            Ok(Err(message)) => io::Error::other(MessageError(message)),
             Ok(Ok(_)) | Err(_) => self.control.check().err().unwrap_or(error),
         }
     }

@@ -196,7 +196,7 @@ async fn error_of_the_target_reaches_a_sender_that_is_still_writing() {
         channel.receive_offer()?;
         channel.respond(&Ok(Vec::new()))?;
         channel.receive()?;
-        channel.respond(&Err("the disk has failed".to_owned()))
+        channel.respond(&Err("the disk has failed".into()))
     });
     let control = connection.control();
     let sender =

@@ -76,7 +76,7 @@ pub(super) fn pull_progress_messages(event: PullEvent) -> Vec<ProgressMessage> {
             }
             LayerStage::Extracting(size) => layer_message(&layer, "Extracting", progress_detail(size, size)),
             LayerStage::Done => layer_message(&layer, "Pull complete", plain()),
-            LayerStage::Failed(message) => layer_message(&layer, &message, plain()),
+            LayerStage::Failed(message) => layer_message(&layer, message.text(), plain()),
         },
         PullEvent::Digest(digest) => status_message(format!("Digest: {digest}")),
         PullEvent::Done { name, is_new: true } => status_message(format!("Status: Downloaded newer image for {name}")),

@@ -11,6 +11,7 @@ use berth_futures::boxed;
 use berth_scheduler::volumes::{MovePhase, VolumeMove};
 use berth_volumes::{Connection, Offer, Receiver, check_space};
 use berth_wire::ids::HostId;
+use berth_wire::message::MessageError;
 use tokio::runtime::Handle;
 
 use super::dry_run::{EmptyBinds, check_tasks};
@@ -104,7 +105,7 @@ async fn prepare(agent: &AgentState, engine: &dyn LocalEngine, moving: &VolumeMo
     for image in &moving.images {
         images::fetch_from(agent, image, &[&moving.source], None)
             .await
-            .map_err(io::Error::other)?;
+            .map_err(|error| io::Error::other(MessageError((&error).into())))?;
     }
     check_tasks(agent, moving, EmptyBinds::Allowed).await
 }

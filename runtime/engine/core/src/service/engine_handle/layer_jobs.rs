@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex, PoisonError, Weak};
 
 use berth_images::IncomingLayer;
 use berth_registry::Repository;
+use berth_wire::message::Message;
 use berth_wire::oci::Descriptor;
 use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::task::JoinHandle;
@@ -34,7 +35,7 @@ pub enum LayerStage {
     /// The layer has been downloaded and unpacked.
     Done,
     /// Failed with this message.
-    Failed(String),
+    Failed(Message),
 }
 
 /// A layer download shared by the pulls that need it.
@@ -105,7 +106,7 @@ impl LayerJobs {
         let task = berth_futures::spawn(async move {
             let end = match work.run().await {
                 Ok(()) => LayerStage::Done,
-                Err(failure) => LayerStage::Failed(failure.to_string()),
+                Err(failure) => LayerStage::Failed(Message::from(&failure)),
             };
             work.stage.send_replace(end);
         });

@@ -306,7 +306,7 @@ async fn forward_layer_progress(digest: &str, job: &LayerJob, events: &EventSend
         let now = stage.borrow_and_update().clone();
         if let LayerStage::Failed(message) = now {
             return Err(Failure::Registry {
-                message: message.into(),
+                message,
                 kind: RegistryErrorKind::Other,
             });
         }
