@@ -10,9 +10,10 @@
 //! 0           1/3        2/3        3/4       9/10   1
 //! ```
 
-use std::fmt;
 use std::time::Duration;
 
+use berth_wire::message;
+use berth_wire::message::{Fragment, Message};
 use serde::{Deserialize, Serialize};
 
 use crate::boot_time::BootTime;
@@ -38,7 +39,7 @@ pub(crate) enum RenewalResult {
     /// The lease no longer exists in the store.
     Gone,
     /// The request failed with this error; the lease may or may not have been renewed.
-    Failed(String),
+    Failed(Message),
 }
 
 /// Why a lease was lost.
@@ -47,15 +48,15 @@ pub(crate) enum LeaseLoss {
     /// The lease no longer exists in the store.
     Gone,
     /// The lease was not renewed in time. Holds the last renewal error, if any.
-    RenewalTimedOut(Option<String>),
+    RenewalTimedOut(Option<Message>),
 }
 
-impl fmt::Display for LeaseLoss {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+impl Fragment for LeaseLoss {
+    fn to_message(&self) -> Message {
         match self {
-            Self::Gone => f.write_str("it no longer exists in the store"),
-            Self::RenewalTimedOut(None) => f.write_str("it was not renewed in time"),
-            Self::RenewalTimedOut(Some(why)) => write!(f, "it was not renewed in time: {why}"),
+            Self::Gone => "it no longer exists in the store".into(),
+            Self::RenewalTimedOut(None) => "it was not renewed in time".into(),
+            Self::RenewalTimedOut(Some(why)) => message!("it was not renewed in time: {}", why),
         }
     }
 }
@@ -156,12 +157,12 @@ mod tests {
         let tries = Cell::new(0);
         let refused = async || {
             tries.set(tries.get() + 1);
-            RenewalResult::Failed(format!("no leader, {}", tries.get()))
+            RenewalResult::Failed(format!("no leader, {}", tries.get()).into())
         };
         let LeaseLoss::RenewalTimedOut(Some(why)) = lease.keep_alive(refused, |_| {}).await else {
             panic!("expected a renewal error");
         };
-        assert!(tries.get() > 1 && why == format!("no leader, {}", tries.get()));
+        assert!(tries.get() > 1 && why.text() == format!("no leader, {}", tries.get()));
         // A lease that has already expired, as after a system suspend, must not be renewed.
         let old = Lease {
             life: Duration::from_millis(1),

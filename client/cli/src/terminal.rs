@@ -63,8 +63,8 @@ pub(crate) fn print_warning(warning: impl Fragment) {
 }
 
 /// [`print_diagnostic`] as the logger of a loop that retries requests to the store.
-pub(crate) fn log_store_problem(text: &str) {
-    print_diagnostic(text);
+pub(crate) fn log_store_problem(problem: Message) {
+    print_diagnostic(problem);
 }
 
 /// Prints a message to stderr without a prefix. Write errors are ignored.

@@ -19,6 +19,8 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use berth_sdk::{EtcdClient, Failures, KeysCall, SdkError};
 use berth_wire::etcd::Node;
+use berth_wire::message;
+use berth_wire::message::Message;
 use tokio::time::sleep;
 
 pub use events::{EventOrGap, ResumableWatch, index_from_not_found_error, store_error_code};
@@ -65,13 +67,13 @@ pub fn time_until_aligned_tick(period: Duration) -> Duration {
 pub struct StoreBackoff {
     delay: Option<Duration>,
     /// Callback that logs store outages; `None` if they are logged elsewhere.
-    log: Option<fn(&str)>,
+    log: Option<fn(Message)>,
 }
 
 impl StoreBackoff {
     /// Creates a retry backoff that reports store outages and recoveries to `log`.
     #[must_use]
-    pub fn with_logger(log: fn(&str)) -> Self {
+    pub fn with_logger(log: fn(Message)) -> Self {
         Self {
             delay: None,
             log: Some(log),
@@ -80,13 +82,13 @@ impl StoreBackoff {
 
     /// Sleeps before the next retry. `impact` describes the effect of the outage for the log.
     pub async fn wait(&mut self, impact: &str, error: &SdkError) {
-        self.wait_with_reason(impact, &error.chain()).await;
+        self.wait_with_reason(impact, &error.into()).await;
     }
 
-    /// Sleeps before the next retry like `wait`, but takes the cause of the failure as a string instead of an error.
-    pub async fn wait_with_reason(&mut self, impact: &str, reason: &str) {
+    /// Sleeps before the next retry like `wait`, but takes the cause of the failure as a message instead of an error.
+    pub async fn wait_with_reason(&mut self, impact: &str, reason: &Message) {
         let delay = self.delay.unwrap_or_else(|| {
-            self.log(&format!("{impact} until the store is back: {reason}"));
+            self.log(message!("{impact} until the store is back: {}", reason));
             INITIAL_BACKOFF
         });
         self.delay = Some((delay * 2).min(MAX_BACKOFF));
@@ -105,11 +107,11 @@ impl StoreBackoff {
     /// Resets the backoff after a successful request.
     pub fn reset(&mut self) {
         if self.delay.take().is_some() {
-            self.log("the store is back");
+            self.log("the store is back".into());
         }
     }
 
-    fn log(&self, message: &str) {
+    fn log(&self, message: Message) {
         if let Some(log) = self.log {
             log(message);
         }
@@ -159,7 +161,7 @@ impl DirectoryWatcher {
 
     /// Logs store outages and recoveries through this callback.
     #[must_use]
-    pub fn with_logger(mut self, log: fn(&str)) -> Self {
+    pub fn with_logger(mut self, log: fn(Message)) -> Self {
         self.backoff = StoreBackoff::with_logger(log);
         self
     }

@@ -8,6 +8,8 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use berth_sdk::{EtcdClient, key_path};
+use berth_wire::message;
+use berth_wire::message::Message;
 use tokio::time::timeout;
 
 use crate::args::ElectArgs;
@@ -36,7 +38,7 @@ trait Candidate {
     async fn renew(&self, client: &EtcdClient) -> RenewalResult;
 
     /// Resigns. On error, leadership is released only when the TTL expires.
-    async fn step_down(&self) -> Result<(), String>;
+    async fn step_down(&self) -> Result<(), Message>;
 }
 
 /// Campaigns under the given name until a signal arrives. Without a name, or with `--listen`, only prints the leaders.
@@ -104,10 +106,13 @@ async fn run_candidate(
         // A second signal exits without waiting for the resignation to complete.
         _ = signals.next() => return ended,
     };
-    let stepped_down = stepped_down.unwrap_or_else(|_| Err("the store does not respond".to_owned()));
+    let stepped_down = stepped_down.unwrap_or_else(|_| Err("the store does not respond".into()));
     // Report a failed resignation only if the campaign itself did not end with an error.
     if let Some(reason) = stepped_down.err().filter(|_| ended.is_ok()) {
-        print_diagnostic(format!("{name} stays in the election until its TTL expires: {reason}"));
+        print_diagnostic(message!(
+            "{name} stays in the election until its TTL expires: {}",
+            reason
+        ));
     }
     ended
 }
@@ -127,7 +132,7 @@ async fn campaign_and_lead(
         let client = client.clone().with_limit(lease.renewal_timeout());
         let loss = lease.keep_alive(async || candidate.renew(&client).await, |_| {}).await;
         leaders.shown = None;
-        print_diagnostic(format!("{name} is no longer the leader: {loss}"));
+        print_diagnostic(message!("{name} is no longer the leader: {}", loss));
     }
 }
 

@@ -9,10 +9,12 @@ use std::hash::{BuildHasher, RandomState};
 use std::time::{Duration, Instant};
 
 use berth_sdk::{EtcdClient, key_path};
+use berth_wire::message;
+use berth_wire::message::Message;
 
 use crate::args::LockArgs;
 use crate::child::{Child, Signals};
-use crate::exit::{FAILED, Failure, Outcome};
+use crate::exit::{Failure, Outcome};
 use crate::keys::kv::StoreSession;
 use crate::keys::store_module::supports_module_api;
 use crate::lease::{Lease, LeaseLoss, RenewalResult};
@@ -33,7 +35,7 @@ trait LockQueue {
     async fn renew(&self, client: &EtcdClient) -> RenewalResult;
 
     /// Releases the lock or stops waiting for it. On error, this process stays in the wait queue until its TTL expires.
-    async fn release(&self) -> Result<(), String>;
+    async fn release(&self) -> Result<(), Message>;
 }
 
 /// An acquired lock.
@@ -158,11 +160,11 @@ async fn release(queue: &impl LockQueue, signals: &mut Signals, limit: Duration)
         // A second signal exits without waiting for the lock to be released.
         _ = signals.next() => return,
     };
-    if let Err(why) = left.unwrap_or_else(|_| Err("the store does not respond".to_owned())) {
-        print_diagnostic(format!("the lock stays until its TTL expires: {why}"));
+    if let Err(why) = left.unwrap_or_else(|_| Err("the store does not respond".into())) {
+        print_diagnostic(message!("the lock stays until its TTL expires: {}", why));
     }
 }
 
 fn lock_lost_error(loss: &LeaseLoss) -> Failure {
-    Failure::new(FAILED, anyhow::anyhow!("the lock is lost: {loss}"))
+    Failure::usage(message!("the lock is lost: {}", loss))
 }

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use berth_sdk::{Answer, EtcdClient, Failures, Method, SdkError, StatusCode};
 use berth_wire::etcd::ErrorBody;
+use berth_wire::message::Message;
 
 use crate::boot_time::BootTime;
 use crate::exit::{self, Failure, STORE_ERROR};
@@ -34,7 +35,7 @@ pub(crate) enum LockApiReply {
     /// This client's entry in the lock or election queue does not exist or has expired.
     Gone,
     /// The store is unavailable, with the reason.
-    Unavailable(String),
+    Unavailable(Message),
     Rejected(Failure),
 }
 
@@ -115,7 +116,7 @@ fn classify_failure(failures: Failures) -> LockApiReply {
     let is_transient = failures.may_pass();
     let error = failures.into_error();
     if is_transient {
-        LockApiReply::Unavailable(error.chain())
+        LockApiReply::Unavailable(Message::from(&error))
     } else {
         LockApiReply::Rejected(exit::store_failure(error))
     }
@@ -132,7 +133,7 @@ fn parse_reply(response: &Answer) -> LockApiReply {
         Some(KEY_NOT_FOUND) => LockApiReply::Gone,
         None if text == ACQUIRE_TIMED_OUT_MESSAGE => LockApiReply::Gone,
         _ if response.status.is_server_error() && number.is_none_or(|number| number >= FIRST_RAFT_ERROR) => {
-            LockApiReply::Unavailable(text)
+            LockApiReply::Unavailable(text.into())
         }
         _ => LockApiReply::Rejected(Failure::new(STORE_ERROR, rejection_error(response.status, text))),
     }
@@ -149,7 +150,7 @@ fn rejection_error(status: StatusCode, text: String) -> anyhow::Error {
 impl LockApiReply {
     /// Converts the reply to a lock release or leader resignation into a `Result`. On error, this client's
     /// key remains in the store.
-    pub(crate) fn into_release_result(self) -> Result<(), String> {
+    pub(crate) fn into_release_result(self) -> Result<(), Message> {
         match self {
             Self::Done(_) | Self::Gone => Ok(()),
             Self::Unavailable(reason) => Err(reason),
@@ -169,6 +170,6 @@ impl From<LockApiReply> for RenewalResult {
     }
 }
 
-fn failure_message(failure: Failure) -> String {
-    failure.error.map_or_else(String::new, |error| format!("{error:#}"))
+fn failure_message(failure: Failure) -> Message {
+    failure.error.as_ref().map(exit::error_message).unwrap_or_default()
 }

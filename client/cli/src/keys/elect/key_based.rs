@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use berth_sdk::{EtcdClient, Failures, KeyAnswer, KeysCall};
+use berth_wire::message::Message;
 use tokio::sync::Mutex;
 
 use super::Candidate;
@@ -130,11 +131,11 @@ impl Candidate for KeyBasedCandidate<'_> {
                 self.has_led.store(false, Ordering::Relaxed);
                 RenewalResult::Gone
             }
-            Err(failures) => RenewalResult::Failed(failures.into_error().chain()),
+            Err(failures) => RenewalResult::Failed(Message::from(&failures.into_error())),
         }
     }
 
-    async fn step_down(&self) -> Result<(), String> {
+    async fn step_down(&self) -> Result<(), Message> {
         let _guard = self.create_lock.lock().await;
         if !self.has_led.load(Ordering::Relaxed) {
             return Ok(());
@@ -142,7 +143,7 @@ impl Candidate for KeyBasedCandidate<'_> {
         let call = KeysCall::delete(self.key).query("prevValue", self.name);
         match self.client.send(&call).await {
             Err(failures) if !matches!(store_error_code(&failures), Some(COMPARE_FAILED | KEY_NOT_FOUND)) => {
-                Err(failures.into_error().chain())
+                Err(Message::from(&failures.into_error()))
             }
             Ok(_) | Err(_) => Ok(()),
         }

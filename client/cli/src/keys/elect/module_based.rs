@@ -1,6 +1,7 @@
 //! Leader election through the store's `/mod/v2/leader` API: the server queues the candidates, and the first one leads.
 
 use berth_sdk::{EtcdClient, Method, query_of};
+use berth_wire::message::Message;
 
 use super::Candidate;
 use crate::exit::Failure;
@@ -46,7 +47,7 @@ impl Candidate for LeaderApiCandidate<'_> {
         send_lock_api_request(client, Method::PUT, &renewal).await.into()
     }
 
-    async fn step_down(&self) -> Result<(), String> {
+    async fn step_down(&self) -> Result<(), Message> {
         let path = format!("{}?{}", self.path, query_of(&[("name", self.name)]));
         send_lock_api_request(self.client, Method::DELETE, &path)
             .await

@@ -4,6 +4,7 @@ use std::cell::{Cell, RefCell};
 
 use berth_sdk::{EtcdClient, Failures, KeysCall, SdkError};
 use berth_wire::etcd::Node;
+use berth_wire::message::Message;
 
 use super::{HeldLock, LockQueue};
 use crate::boot_time::BootTime;
@@ -146,11 +147,11 @@ impl LockQueue for KeyBasedLockQueue<'_> {
         match client.send(&call).await {
             Ok(_) => RenewalResult::Done,
             Err(failures) if is_key_not_found(&failures) => RenewalResult::Gone,
-            Err(failures) => RenewalResult::Failed(failures.into_error().chain()),
+            Err(failures) => RenewalResult::Failed(Message::from(&failures.into_error())),
         }
     }
 
-    async fn release(&self) -> Result<(), String> {
+    async fn release(&self) -> Result<(), Message> {
         let left = async {
             let (entries, _) = self.list().await?;
             for entry in entries.iter().filter(|entry| self.is_own_entry(entry)) {
@@ -161,7 +162,8 @@ impl LockQueue for KeyBasedLockQueue<'_> {
             }
             Ok(())
         };
-        left.await.map_err(|failures: Failures| failures.into_error().chain())
+        left.await
+            .map_err(|failures: Failures| Message::from(&failures.into_error()))
     }
 }
 

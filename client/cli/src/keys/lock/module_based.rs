@@ -1,6 +1,7 @@
 //! Locking through the store's lock module, which manages the queue and responds once the lock is acquired.
 
 use berth_sdk::{EtcdClient, Method, query_of};
+use berth_wire::message::Message;
 
 use super::{HeldLock, LockQueue};
 use crate::exit::Failure;
@@ -39,7 +40,7 @@ impl LockQueue for LockApiQueue<'_> {
             .into()
     }
 
-    async fn release(&self) -> Result<(), String> {
+    async fn release(&self) -> Result<(), Message> {
         send_lock_api_request(self.client, Method::DELETE, &self.request_path(None))
             .await
             .into_release_result()

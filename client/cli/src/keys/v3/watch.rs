@@ -49,7 +49,7 @@ async fn print_changes(session: &StoreSession, args: &WatchArgs) -> Outcome {
         let response = match watch.next().await {
             Err(error) if args.forever && error.may_pass() => {
                 backoff
-                    .wait_with_reason("changes cannot be watched", &error.chain())
+                    .wait_with_reason("changes cannot be watched", &berth_sdk::error_message(&error))
                     .await;
                 continue;
             }
