@@ -2,14 +2,15 @@
 
 use std::path::{Path, PathBuf};
 
-use berth_wire::message::older_hosts;
-
 use crate::{assert_no_violations, read_repository_file, repository_files};
 
 /// The subcommands that are no ordinary word after "berth".
 const SUBCOMMANDS: &str = "-H access ambassador auth backup cluster compose drain export hosts import join leave \
                            login machine member network rebalance recover restore rm role serve store ui up user \
                            volume why";
+
+/// What advised commands begin with.
+const PROGRAMS: &str = "berth cargo compose curl docker eval restic ssh systemctl";
 
 /// The start of a literal that may name a command outside backticks, and why.
 const BARE_COMMANDS: [(&str, &str); 15] = [
@@ -130,17 +131,51 @@ fn advised_commands_stand_in_backticks() {
     assert_no_violations("these texts name a command outside backticks", &violations);
 }
 
+/// Whether a command in backticks follows a colon, as an advised one does.
+fn advises_command(text: &str) -> bool {
+    PROGRAMS
+        .split(' ')
+        .any(|program| text.contains(&format!(": `{program} ")))
+}
+
 /// A command in a plain text would get neither a line of its own nor the reader's `-H`.
 #[test]
 fn advised_commands_are_remedies() {
     let mut violations = Vec::new();
     for (path, text) in shipped_literals() {
         let is_exempt = TEXT_ONLY_FILES.iter().any(|file| path.ends_with(file));
-        if !is_exempt && !older_hosts::remedies(&text).is_empty() {
+        if !is_exempt && advises_command(&text) {
             violations.push(format!("{}: {text}", path.display()));
         }
     }
     assert_no_violations("these texts need a `Remedy` for their command", &violations);
+}
+
+/// `chain` returns only an error's text. The error itself is a `Fragment`, and brings its remedies.
+#[test]
+fn the_command_line_quotes_errors_with_their_remedies() {
+    let shows = [
+        "message!(",
+        "print_diagnostic(",
+        "print_warning(",
+        "print_message(",
+        "Failure::usage(",
+    ];
+    let mut violations = Vec::new();
+    for path in repository_files() {
+        if !path.starts_with("client/cli/src") || path.extension().is_none_or(|extension| extension != "rs") {
+            continue;
+        }
+
+        let code = read_repository_file(&path);
+        for statement in code.split("\n}\n").flat_map(|item| item.split(";\n")) {
+            let shown = shows.iter().find_map(|call| statement.split_once(call));
+            if shown.is_some_and(|(_, arguments)| arguments.contains(".chain()")) {
+                violations.push(format!("{}: {}", path.display(), statement.trim()));
+            }
+        }
+    }
+    assert_no_violations("these messages drop the remedies of an error", &violations);
 }
 
 fn is_rule(path: &Path) -> bool {

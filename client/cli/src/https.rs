@@ -130,7 +130,7 @@ mod tests {
     #[test]
     fn report_has_each_route_and_each_problem_once() {
         let problem = "b.example has no valid certificate. See why: `berth https`";
-        let report = json!({"problems": ["host c: one\nline"], "routes": [
+        let report = json!({"problems": ["host c: one\nline"], "remedies": [{"command": "berth https"}], "routes": [
             {"route": "a.example", "service": "web", "ready_tasks": 2, "wanted_tasks": 3, "serving_hosts": 1,
                 "hosts": 2, "certificate": "valid until 2027-03-30", "is_served": true},
             {"route": "b.example", "service": "blog", "certificate": "none: \u{1b}[2J", "problem": problem},

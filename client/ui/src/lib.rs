@@ -141,9 +141,8 @@ mod tests {
     #[test]
     fn the_page_does_not_recognize_commands_by_their_programs() {
         let script = include_str!("../page/message.js");
-        let names = berth_wire::message::older_hosts::PROGRAMS.map(str::trim_end);
-        // The page completes `compose` to a command line of `berth`.
-        for name in names.into_iter().filter(|name| !["berth", "compose"].contains(name)) {
+        // `berth` and `compose` do occur, since the page completes the one to a command line of the other.
+        for name in ["curl", "docker", "eval", "restic", "ssh", "systemctl"] {
             assert!(!script.contains(name), "{name}");
         }
         assert!(include_str!("../page/monitor.js").contains("rememberRemedies(path, response)"));

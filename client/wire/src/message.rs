@@ -8,11 +8,9 @@
 //! ```
 //!
 //! Beside that text, a [`Message`] keeps its cause and each [`Remedy`] as values, and a response has them as fields.
-//! Only those values make a command of something. A received text without any may come from an older host, so
-//! [`older_hosts`] reads it. That skips double quotes, which is where users' text belongs.
+//! Only those values make a command of something, so a user's text can never pass for one.
 
 mod layout;
-pub mod older_hosts;
 mod remedy;
 mod spelling;
 
@@ -48,50 +46,23 @@ macro_rules! message {
 ///
 /// It does not implement `Display`, since `format!` would silently drop those values. Use [`message!`](crate::message!).
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[serde(from = "ReceivedMessage")]
+#[serde(default)]
 pub struct Message {
     #[serde(rename = "message")]
     text: String,
     #[serde(skip_serializing_if = "Option::is_none")]
     cause: Option<Cow<'static, str>>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    reason: Option<Box<Reason>>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     remedies: Vec<Remedy>,
 }
 
-/// A message as any version sends it.
-#[derive(Deserialize)]
-struct ReceivedMessage {
-    #[serde(default)]
-    message: String,
-    cause: Option<String>,
-    reason: Option<Box<Reason>>,
-    #[serde(default)]
-    remedies: Vec<Remedy>,
-}
-
-impl From<ReceivedMessage> for Message {
-    fn from(received: ReceivedMessage) -> Self {
-        Self {
-            cause: received.cause.map(Cow::Owned),
-            reason: received.reason,
-            ..Self::received(&received.message, &received.remedies)
-        }
-    }
-}
-
 impl Message {
-    /// A text of a response or stored document, with the remedies that came beside it. One list may serve all texts
-    /// of a document. A document without any may come from an older host, which has them only in the text.
+    /// A text of a response or stored document, with those of the remedies beside it that it advises. One list may
+    /// serve all texts of a document.
     #[must_use]
     pub fn received(text: &str, remedies: &[Remedy]) -> Self {
         let mut message = Self::from(text);
-        if remedies.is_empty() {
-            message.remedies = older_hosts::remedies(text);
-        } else {
-            message.add_remedies(remedies);
-        }
+        message.add_remedies(remedies);
         message
     }
 
@@ -396,6 +367,15 @@ mod tests {
         });
         assert_eq!(json!(lost_volume()), body);
         assert_eq!(serde_json::from_value::<Message>(body).unwrap(), lost_volume());
+    }
+
+    #[test]
+    fn a_command_without_a_value_stays_prose() {
+        let text = "it failed. Run: `berth leave --force`";
+        let sent: Message = serde_json::from_value(json!({ "message": text })).unwrap();
+
+        assert_eq!(sent.lay_out(&str::to_owned), text);
+        assert_eq!(Message::received(text, &[]), sent);
     }
 
     #[test]

@@ -4,24 +4,31 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use berth_harness::{CommandOutput, Hosts, run, without_targets};
-use berth_wire::message::older_hosts::{PROGRAMS, commands};
 
 /// Allows for a restore on a busy machine.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(240);
 
-/// The commands in a message, in their order. Berth's client prints each on an indented line, and Docker's leaves it
-/// in backticks.
+/// What the commands begin with that a test can follow.
+const PROGRAMS: [&str; 3] = ["berth ", "compose ", "docker "];
+
+/// The commands in a message, in their order. Berth's client prints each on an indented line. Docker's client and logs
+/// show only the text, where a command stands in backticks after a colon or another command.
 pub(super) fn commands_in(message: &str) -> Vec<String> {
     let mut all = Vec::new();
     for line in message.lines() {
-        let own = line.trim_start();
-        if line.starts_with("    ") && PROGRAMS.iter().any(|program| own.starts_with(program)) {
-            all.push(own.to_owned());
-        } else {
-            all.extend(commands(own));
+        if line.starts_with("    ") {
+            all.push(line.trim_start());
         }
+
+        let parts = Vec::from_iter(line.split('`'));
+        let advised = parts
+            .chunks_exact(2)
+            .filter(|pair| pair[0].ends_with(": ") || pair[0] == " ");
+        all.extend(advised.map(|pair| pair[1]));
     }
-    all
+
+    all.retain(|command| PROGRAMS.iter().any(|program| command.starts_with(program)));
+    all.into_iter().map(str::to_owned).collect()
 }
 
 /// The first command in a message that begins with `start`, apart from the flags that name its host and project.

@@ -13,20 +13,17 @@ const COMMAND_INDENT: &str = "    ";
 
 /// A part of one line of a message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Part<'a> {
+enum Part<'a> {
     Sentence(&'a str),
     /// Without its backticks.
     Command(&'a str),
 }
 
-/// Returns the command in backticks with which a text begins, if there is one.
-type LeadingCommand<'a> = dyn Fn(&str) -> Option<&str> + 'a;
-
 impl Message {
     /// What happened, without the reasons and remedies that follow it.
     #[must_use]
     pub fn first_sentence(&self) -> &str {
-        leading_sentence(&self.text, &|text| leading_remedy(text, &self.remedies))
+        leading_sentence(&self.text, &self.remedies)
     }
 
     /// The lines for a terminal, without the last newline. `complete` adapts a command to its reader, unless that is
@@ -48,7 +45,7 @@ impl Message {
 }
 
 fn lay_out_line(line: &str, remedies: &[Remedy], complete: &dyn Fn(&str) -> String, lines: &mut Vec<String>) {
-    let parts = split(line, &|text| leading_remedy(text, remedies));
+    let parts = split(line, remedies);
     let has_command = parts.iter().any(|part| matches!(part, Part::Command(_)));
     if !has_command && line.chars().count() <= WIDTH {
         return lines.push(line.to_owned());
@@ -85,18 +82,18 @@ fn leading_remedy<'a>(text: &'a str, remedies: &[Remedy]) -> Option<&'a str> {
 }
 
 /// The sentences and commands of one line. It always begins with a sentence.
-pub(super) fn split<'a>(line: &'a str, leading_command: &LeadingCommand<'_>) -> Vec<Part<'a>> {
+fn split<'a>(line: &'a str, remedies: &[Remedy]) -> Vec<Part<'a>> {
     let mut parts = Vec::new();
     let mut rest = line;
     while !rest.is_empty() {
-        match leading_command(rest) {
+        match leading_remedy(rest, remedies) {
             Some(command) if !parts.is_empty() => {
                 parts.push(Part::Command(command));
                 // Punctuation after the closing backtick would be copied with the command.
                 rest = rest[command.len() + "``".len()..].trim_start_matches(['.', ';', ',', ':']);
             }
             Some(_) | None => {
-                let sentence = leading_sentence(rest, leading_command);
+                let sentence = leading_sentence(rest, remedies);
                 parts.push(Part::Sentence(sentence));
                 rest = &rest[sentence.len()..];
             }
@@ -107,14 +104,14 @@ pub(super) fn split<'a>(line: &'a str, leading_command: &LeadingCommand<'_>) -> 
 }
 
 /// Up to and with a full stop, or the colon before a command. Neither counts between double quotes.
-fn leading_sentence<'a>(text: &'a str, leading_command: &LeadingCommand<'_>) -> &'a str {
+fn leading_sentence<'a>(text: &'a str, remedies: &[Remedy]) -> &'a str {
     let mut is_quoted = false;
     let mut is_escaped = false;
     for (at, character) in text.char_indices() {
         let next = || text[at + 1..].strip_prefix(' ').filter(|_| !is_quoted);
         match character {
             '.' if next().is_some_and(|next| next.starts_with(char::is_uppercase)) => return &text[..=at],
-            ':' if next().and_then(leading_command).is_some() => return &text[..=at],
+            ':' if next().is_some_and(|next| leading_remedy(next, remedies).is_some()) => return &text[..=at],
             '"' if !is_escaped => is_quoted = !is_quoted,
             _ => {}
         }
@@ -154,7 +151,14 @@ mod tests {
     use crate::message;
 
     fn shown(text: &str) -> String {
-        Message::received(text, &[]).lay_out(&str::to_owned)
+        let commands = [
+            "berth volume restore v",
+            "berth leave",
+            "berth join",
+            "berth up",
+            "compose up",
+        ];
+        Message::received(text, &commands.map(Remedy::new)).lay_out(&str::to_owned)
     }
 
     #[test]

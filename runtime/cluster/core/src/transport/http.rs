@@ -61,7 +61,7 @@ impl BufferedResponse {
     fn to_error(&self) -> ClusterError {
         let message = match self.json::<Message>() {
             Ok(message) if !message.is_empty() => message,
-            Ok(_) | Err(_) => Message::received(String::from_utf8_lossy(&self.body).trim(), &[]),
+            Ok(_) | Err(_) => String::from_utf8_lossy(&self.body).trim().into(),
         };
         ClusterError::Upstream(self.status, message)
     }
