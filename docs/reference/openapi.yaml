@@ -30,8 +30,10 @@ tags:
   - name: engine
     description: >-
       The engine's socket /run/berth/berth.sock, the cluster socket /run/berth/cluster.sock, and port 3377 with a
-      grant. A path may start with Docker's version, as in /v1.44/berth/hosts. A body has at most 2 MiB. An engine
-      without a store in its process (`berth engine`) serves only /berth/crashed and /berth/problems.
+      grant. A path may start with Docker's version, as in /v1.44/berth/hosts. A body has at most 2 MiB, or 64 MiB
+      for a forecast. An engine without a store in its process (`berth engine`) serves only /berth/client,
+      /berth/crashed and /berth/problems. Most routes respond with 400 if the User-Agent is berth/VERSION of another
+      release.
 servers:
   - {url: 'http://localhost', description: Through one of the engine's sockets.}
   - {url: 'https://{host}:3377', description: With a grant., variables: {host: {default: localhost}}}
@@ -892,41 +894,6 @@ paths:
         '400': {$ref: '#/components/responses/Rejected'}
         default: {$ref: '#/components/responses/EngineError'}
 
-  /berth/plans:
-    post:
-      operationId: planDeploy
-      tags: [engine]
-      x-role: admin
-      summary: Preview the deploy of a service, without writing or pulling
-      parameters:
-        - {name: hosts, in: query, schema: {type: boolean}, description: Also predict hosts and problems.}
-        - name: without
-          in: query
-          schema: {type: string}
-          description: Comma-separated IDs of services to treat as removed.
-      requestBody:
-        required: true
-        content: {application/json: {schema: {type: object, description: Docker's ServiceSpec.}}}
-      responses:
-        '200':
-          description: OK
-          content:
-            application/json:
-              schema:
-                type: object
-                required: [action, changes, hosts, problems]
-                properties:
-                  action: {type: string, enum: [create, none, scale, update]}
-                  changes: {type: array, items: {type: string}}
-                  hosts: {type: array, items: {type: string}}
-                  problems: {type: array, items: {type: string}}
-                  warnings: {type: array, items: {type: string}}
-                  remedies: {$ref: '#/components/schemas/Remedies'}
-        '400': {$ref: '#/components/responses/Rejected'}
-        '404': {$ref: '#/components/responses/NotFound'}
-        '409': {$ref: '#/components/responses/Conflict'}
-        default: {$ref: '#/components/responses/EngineError'}
-
   /berth/services/{id}/stop:
     post:
       operationId: stopService
@@ -1731,6 +1698,16 @@ paths:
         '400': {$ref: '#/components/responses/Rejected'}
         default: {$ref: '#/components/responses/EngineError'}
 
+  /berth/client:
+    get:
+      operationId: getClient
+      tags: [engine]
+      x-role: read-only
+      summary: Download the program that this host runs, for Linux on the host's architecture
+      responses:
+        '200': {description: OK, content: {application/octet-stream: {}}}
+        default: {$ref: '#/components/responses/EngineError'}
+
   /berth/crashed:
     get:
       operationId: listCrashed
@@ -2227,16 +2204,13 @@ components:
         ports: {type: [array, 'null'], items: {type: object}, description: As in Docker's container list.}
     Summary:
       type: object
-      required: [is_current, logs, hosts, problems, services, has_stacks, routes]
+      required: [is_current, logs, hosts, problem_list, down_services, services, has_stacks, routes]
       properties:
         is_current: {type: boolean, description: 'If false, this is the last known state.'}
         logs: {type: boolean, description: Whether the client may read logs.}
         hosts: {type: array, items: {$ref: '#/components/schemas/HostStatus'}}
-        problem_list: {$ref: '#/components/schemas/ProblemList', description: Missing from hosts of 0.3.0 or older.}
-        problems:
-          type: array
-          description: The same in an older form, with fewer kinds, and an entry for each thing that is affected.
-          items: {$ref: '#/components/schemas/SummaryProblem'}
+        problem_list: {$ref: '#/components/schemas/ProblemList'}
+        down_services: {type: array, items: {type: string}, description: The names of the services that do not serve.}
         services: {type: array, items: {$ref: '#/components/schemas/ExpectedRegistration'}}
         has_stacks: {type: boolean, description: Whether any service or job exists.}
         network: {$ref: '#/components/schemas/Network', description: Missing while it is off.}
@@ -2360,21 +2334,6 @@ components:
         error: {type: string, description: Why the last request has failed.}
         failing_since: {type: integer, description: Unix seconds.}
         test_status: {type: integer, description: 'The HTTP status of the test, for the request that has set the URL.'}
-    SummaryProblem:
-      type: object
-      required: [kind, text]
-      properties:
-        kind:
-          type: string
-          enum: [no_majority, host_lost, host_stopped, disk_full, certificate, deploy_failed, service_degraded,
-            container_failing, container_waiting, host_behind, backup_failing, backup_warning, route_down,
-            https_warning]
-        text: {type: string}
-        host: {type: string, description: The host's ID.}
-        container: {type: string, description: The container's ID.}
-        service: {type: string, description: The service's name.}
-        stack: {type: string, description: 'That of the service or release, or empty.'}
-        is_down: {type: boolean, description: 'As in Service, or the list of problems calls it down.'}
     StackOverview:
       type: object
       required: [name, releases, volumes, backups, binds]
@@ -2727,10 +2686,9 @@ components:
                 description: Hashes of the lasting warnings of its last deploy.
     Stacks:
       type: object
-      required: [host_id, former_host_ids, is_cluster_socket, has_network, unsupported, services]
+      required: [host_id, former_host_ids, is_cluster_socket, has_network, services]
       properties:
         host_id: {type: string}
-        abilities: {type: array, items: {type: string}, description: "What an older host would ignore. With `container-files`, a create request at the cluster socket may list secrets and configs in `BerthFiles`."}
         former_host_ids: {type: array, items: {type: string}}
         is_cluster_socket: {type: boolean}
         has_network: {type: boolean}
@@ -2738,7 +2696,6 @@ components:
           description: Only for one stack, and without quorum=true.
           oneOf: [{$ref: '#/components/schemas/BindRecord'}, {type: 'null'}]
         protected: {type: array, items: {type: string}, description: The protected ones of the requested projects.}
-        unsupported: {type: string, description: 'Why the cluster cannot run stacks, or empty.'}
         services: {type: array, items: {$ref: '#/components/schemas/Service'}}
         remedies: {$ref: '#/components/schemas/Remedies'}
     Service:

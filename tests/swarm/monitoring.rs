@@ -187,8 +187,13 @@ fn other_hosts_report_a_full_disk() {
         let summary = store_request(&hosts, 0, "GET", "/berth/hosts/summary", "")?;
         let is_reported = summary["hosts"][1]["disk"]["free"].as_u64()? < 60_000_000;
         let host = &summary["hosts"][1]["host"]["id"];
-        let is_about_disk = |problem: &Value| problem["kind"] == "disk_full" && problem["host"] == *host;
-        (is_reported && summary["problems"].as_array()?.iter().any(is_about_disk)).then_some(())
+        let is_about_disk = |problem: &Value| problem["kind"] == "disk_full" && problem["subject"]["id"] == *host;
+        (is_reported
+            && summary["problem_list"]["problems"]
+                .as_array()?
+                .iter()
+                .any(is_about_disk))
+        .then_some(())
     });
     let table = hosts.run_berth(0, &["hosts"]).stdout;
     let disk = &table.lines().nth(2).unwrap()[table.find("DISK FREE").unwrap()..];
@@ -230,9 +235,13 @@ fn crashes_are_reported_and_stops_are_not() {
                 .filter_map(|row| row["name"].as_str())
                 .collect();
             services.sort_unstable();
-            let failing = summary["problems"].as_array()?.iter().filter(|problem| {
-                problem["kind"] == "container_failing" && problem["container"].as_str().is_some_and(|id| id.len() == 64)
-            });
+            let failing = summary["problem_list"]["problems"]
+                .as_array()?
+                .iter()
+                .filter(|problem| {
+                    let is_failure = problem["kind"] == "container_failing" || problem["kind"] == "crash_loop";
+                    is_failure && problem["subject"]["kind"] == "container"
+                });
             (services == names && failing.count() == problems).then_some(())
         });
     };

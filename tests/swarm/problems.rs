@@ -172,8 +172,6 @@ fn a_failed_job_lasts_until_it_succeeds_and_hides_its_error() {
         keys(&without_disk(summary["problem_list"].clone())),
         ["job_failed report"]
     );
-    let older = &without_disk(summary)["problems"][0];
-    assert_eq!([&older["kind"], &older["service"]], ["deploy_failed", "report"]);
 
     run_line(&docker, "service update -d --no-resolve-image --args true report").ok();
     expect_with_curl(&hosts, 0, &[]);

@@ -78,7 +78,7 @@ pub(crate) fn the_page_renders_what_the_server_says(fixture: &UiFixture) {
 
     generated_lists_are_shown_exactly(browser);
     no_problems_is_said_only_of_a_whole_and_current_list(browser);
-    an_older_host_and_a_store_without_a_list_are_not_blind(fixture);
+    a_store_without_a_list_is_not_blind(fixture);
     timeline_shows_entries_gaps_and_missing_hosts(browser);
 }
 
@@ -90,7 +90,7 @@ fn respond(browser: &Browser, path: &str, response: &Value) {
 }
 
 fn respond_with_list(browser: &Browser, list: &ProblemList) {
-    let summary = json!({"is_current": true, "hosts": [], "problems": [], "problem_list": list});
+    let summary = json!({"is_current": true, "hosts": [], "problem_list": list});
     respond(browser, "summary", &summary);
 }
 
@@ -201,17 +201,8 @@ fn no_problems_is_said_only_of_a_whole_and_current_list(browser: &Browser) {
     browser.wait("document.querySelector('main.stale')");
 }
 
-fn an_older_host_and_a_store_without_a_list_are_not_blind(fixture: &UiFixture) {
+fn a_store_without_a_list_is_not_blind(fixture: &UiFixture) {
     let browser = &fixture.browser;
-    let problems = json!([{"kind": "service_degraded", "text": MARKUP, "service": "web", "is_down": true}]);
-    let mut summary = json!({"is_current": true, "hosts": [], "problems": problems});
-    respond(browser, "summary", &summary);
-    browser.wait_text("#banner.is-bad", MARKUP);
-
-    summary["problems"] = json!([]);
-    respond(browser, "summary", &summary);
-    browser.wait_text("#banner.is-dim", "nothing else is checked");
-
     respond(browser, "summary", &json!(404));
     let key = "/services/_instances/orders/one";
     fixture.put(key, r#"value={"state":"unhealthy"}"#);

@@ -124,7 +124,7 @@ fn plain_projects_stay_apart(browser: &Browser, hosts: &Hosts) {
 /// Without host2, `shop_api` has 0 of 1 replicas, and `blog_web` 1 of 2.
 fn service_without_replicas_is_down(browser: &Browser) {
     until("the outage", TIMEOUT, || {
-        read("summary")["problems"]
+        read("summary")["down_services"]
             .to_string()
             .contains("shop_api")
             .then_some(())

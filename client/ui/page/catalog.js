@@ -148,7 +148,7 @@ export class Catalog {
       if (values === this.plain) Object.assign(this, { isRead: true, error: null });
       return index;
     } catch (error) {
-      // Documents are optional: older engines do not write them, and the user may lack permission.
+      // Documents are optional: other tools do not write them, and the user may lack permission.
       if (values === this.plain) this.error = error;
       throw error;
     } finally {

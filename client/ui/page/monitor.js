@@ -47,45 +47,18 @@ export async function readCluster(path) {
   return response;
 }
 
-/** @returns {Promise<object>} Rejects with 404 only without a cluster: an older member has hosts but no summary. */
-const readSummary = () =>
-  readCluster('summary').catch(async (error) => {
-    if (error.status !== 404) throw error;
-    await poll('../berth/hosts');
-    // The cluster may have been created just now.
-    return readCluster('summary').catch(() => Promise.reject(new Error('This member has an older version.')));
-  });
-
 /** @type {(row: object) => object} Adds the heading under which the catalog would list an expected registration. */
 const withTitle = (row) => ({
   ...row,
   title: titleOf({ name: row.container_name, id: row.container, service: row.name, project: row.project }),
 });
 
-/** @type {(summary: object) => object[]} */
-const olderEntries = ({ problems, network }) => [
-  ...problems,
-  ...(network?.problems ?? []).map((text) => ({ kind: 'network', text })),
-];
-
-/** @param {object} entry Of an older host's summary, which has no severities. @returns {Problem} */
-function fromOlderHost({ kind, text, service, stack, is_down: isDown }) {
-  const subject = service ? { kind: 'service', name: service, stack } : CLUSTER;
-  return {
-    kind: isDown ? 'service_down' : kind,
-    subject,
-    severity: isDown ? 'serious' : 'warning',
-    cause: text,
-    isMessage: true,
-  };
-}
-
 export class Monitor {
   /** @param {import('./catalog.js').Catalog} catalog @param {() => void} changed */
   constructor(catalog, changed) {
     Object.assign(this, { catalog, isOutdated: false, isWatchLost: false, problems: new Problems([]) });
     this.store = new Polled(readStoreStatus, changed);
-    this.summary = new Polled(readSummary, changed);
+    this.summary = new Polled(() => readCluster('summary'), changed);
     this.ownList = new Polled(() => readCluster('problems'), changed);
   }
 
@@ -155,11 +128,10 @@ export class Monitor {
     if (list) return [...list.problems, ...this.failingRegistrations(list.problems)];
     if (this.isChecking) return [];
 
-    // Without a list, the member's own checks and an older host's texts are all that there is.
-    const ofOlderHost = listError ? [] : olderEntries(summary.value).map(fromOlderHost);
+    // Without a list, the member's own checks are all that there is.
     const isUnknown = listError && !listError.isUnauthorized && listError.status !== 404;
     const ofPage = isUnknown ? [unanswered('warning', `The problems cannot be read: ${listError.message}`)] : [];
-    return [...store.value.problems, ...ofOlderHost, ...this.failingRegistrations(ofOlderHost), ...ofPage];
+    return [...store.value.problems, ...this.failingRegistrations([]), ...ofPage];
   }
 
   /**
@@ -207,9 +179,8 @@ export class Monitor {
       const causes = problems.aboutContainer(row.container);
       return causes.length ? { ...row, causes } : [];
     });
-    // The list does not say which of the services that suffer from a problem are down.
-    const down = this.summary.value?.problems.filter((entry) => entry.is_down) ?? [];
-    const outages = down.flatMap(({ service }) => {
+    const down = this.summary.value?.down_services ?? [];
+    const outages = down.flatMap((service) => {
       const [outage] = problems.about('service', service);
       return outage ? [[service, [{ service, outage }]]] : [];
     });

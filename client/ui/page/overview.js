@@ -215,7 +215,7 @@ export class Overview {
     this.listed = new Set(value?.map(({ name }) => name));
     const stacks = this.matchingStacks(search);
     const visible = stacks.slice(0, MAX_STACKS);
-    // A member without a cluster, or an older one, has no such data.
+    // A member without a cluster has no such data.
     const fault = [error, this.stacks.error].find((one) => one && one.status !== 404);
     update(this.note, [isReading, fault?.message], () =>
       fault ? errorNotice('The stacks cannot be read', fault) : isReading && el('p', { class: 'notice' }, 'reading …'),

@@ -3,15 +3,14 @@
 import { el, untrusted } from './dom.js';
 import { count } from './format.js';
 import { since } from './instance.js';
-import { message, remedyLine } from './message.js';
+import { remedyLine } from './message.js';
 import { containerLink, hostLink, serviceLink } from './route.js';
 import { badge } from './table.js';
 
 /**
  * @typedef {{kind: string, name?: string, id?: string, stack?: string}} Subject
  * @typedef {{kind: string, subject: Subject, severity: string, since?: number, cause: string, details?: string[],
- *   remedies?: import('./message.js').Remedy[], affected?: Subject[], log?: {host?: string, container: string},
- *   isMessage?: boolean}} Problem With `isMessage`, the cause is an older host's text, which has its remedies in it.
+ *   remedies?: import('./message.js').Remedy[], affected?: Subject[], log?: {host?: string, container: string}}} Problem
  * @typedef {{problems: Problem[], is_complete: boolean, notes?: {message: string}[]}} ProblemList
  */
 
@@ -101,7 +100,7 @@ function affectedLine(affected) {
 /** @param {Problem} problem @returns {HTMLElement} */
 export function problemItem(problem) {
   const { kind, subject, severity, since: start, cause, details = [], remedies = [], affected = [] } = problem;
-  const text = problem.isMessage ? message(cause, { stack: subject.stack }) : untrusted(cause, 'cause');
+  const text = untrusted(cause, 'cause');
   const length = start && since(new Date(1000 * start).toJSON());
   return el(
     'li',

@@ -89,7 +89,7 @@ function linesOf({ entries, gaps = [] }, search) {
 function omissions({ missing_hosts: missing = [], gaps = [], is_truncated: isTruncated }) {
   const names = (hosts) => untrusted([...new Set(hosts)].map((name) => `host ${name}`).join(', '));
   const texts = [
-    missing.length > 0 && ['No history from ', names(missing), ': no response, or an older version.'],
+    missing.length > 0 && ['No history from ', names(missing), ': no response.'],
     gaps.length > 0 && ['The history of ', names(gaps.map(({ host }) => host)), ' has gaps, which are marked below.'],
     isTruncated && 'The oldest entries of this period are left out.',
   ];

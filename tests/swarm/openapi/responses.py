@@ -156,11 +156,11 @@ def check_containers():
     call("planMoves", skipped="true")
     call("requestMove", {"id": "none", "to": OWN["name"]}, 404)
     call("listCrashed")
+    call("getClient")
     berth("rm", "-f", "web")
 
 
 def check_services_and_volumes():
-    call("planDeploy", SERVICE, hosts="true")
     member = SERVICE | {"Labels": {"com.docker.compose.project": "shop", "com.docker.compose.service": "db"}}
     [planned] = call("forecastProject", {"services": [{"name": "db", "spec": member}]}, name="shop",
                      until=lambda forecast: forecast["services"][0]["hosts"])["services"]
@@ -248,7 +248,7 @@ def check_problems():
     call("runScheduledJob", id="report")
     call("listStacks", until=lambda stacks: any("schedule" in one for one in stacks["services"]))
     assert send("engine", "delete", "/services/report")[0] == 200
-    call("getSummary", until=lambda summary: any("service" in problem for problem in summary["problems"]))
+    call("getSummary", until=lambda summary: summary["problem_list"]["problems"])
     call("listProblems", listener="engine", until=lambda page: any("log" in problem for problem in page["problems"]))
     call("listProblems", listener="store", role="read-only", until=lambda page: page["problems"])
     call("getProblemOverview", until=lambda page: page["problems"])

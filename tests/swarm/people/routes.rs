@@ -21,6 +21,9 @@ const READABLE: &str = "
     /berth/network /berth/network/local /berth/network/path /berth/stacks /berth/stacks/* /berth/access/containers
     /berth/https /berth/https/local /berth/problems /berth/history /berth/history/local /berth/logs/*";
 
+/// `read-only` may GET this too, but the response is the whole program.
+const PROGRAM: &str = "/berth/client";
+
 /// The paths at which every method is denied.
 const DENIED: &str = "
     /auth /build /build/prune /commit /grpc /session /distribution/*/json /exec/*/start /exec/*/resize
@@ -37,7 +40,7 @@ const DENIED: &str = "
     /nodes/*/update /services/*/update /secrets/*/update /configs/*/update
     /berth/secrets/*/compare /berth/configs/*/compare
     /berth/services/*/stop /berth/services/*/start /berth/services/*/run /berth/quorum /berth/takeover
-    /berth/hosts/* /berth/strategy /berth/logging /berth/machines /berth/machines/* /berth/plans /berth/owned/*
+    /berth/hosts/* /berth/strategy /berth/logging /berth/machines /berth/machines/* /berth/owned/*
     /berth/backups/setting /berth/backups/probe /berth/backups/forget /berth/backups/plans /berth/backups/restores/*
     /berth/backups/jobs /berth/backups/jobs/* /berth/backups/jobs/*/* /berth/backups/recovery
     /berth/paths /berth/surveys /berth/binds/* /berth/binds/*/local /berth/abandonments/steps /berth/inspections
@@ -107,7 +110,10 @@ fn paths_in_source() -> BTreeSet<String> {
 
 #[test]
 fn every_route_is_classified() {
-    let listed = READABLE.split_whitespace().chain(DENIED.split_whitespace());
+    let listed = READABLE
+        .split_whitespace()
+        .chain(DENIED.split_whitespace())
+        .chain([PROGRAM]);
     let (listed, found): (BTreeSet<String>, _) = (listed.map(str::to_owned).collect(), paths_in_source());
     let difference: Vec<_> = listed.symmetric_difference(&found).collect();
     assert!(
@@ -161,7 +167,7 @@ pub(super) fn walk(hosts: &Hosts, reader: &Laptop<'_>) {
             let is_allowed = is_readable && method == "-XGET" || (method, *path) == ("--head", "/_ping");
             let statuses: &[&str] = match (is_allowed, path.starts_with("/berth/backups/")) {
                 (true, false) => &["200", "400", "404"],
-                // There 404 stands for an older daemon.
+                // There 404 stands for an engine without a store.
                 (true, true) => &["200", "400", "409"],
                 (false, _) => &["403"],
             };

@@ -1,7 +1,7 @@
 //! Routes under `/berth/hosts` on the store's client port: host data for the web UI, and member health. The engine's
 //! sockets serve the same data to `berth ui`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,10 +15,9 @@ use berth_wire::cluster::PlacementRow;
 use berth_wire::docker::{ContainerInspect, ContainerStats};
 use berth_wire::https::RouteReport;
 use berth_wire::ids::{ContainerId, HostId, TaskId};
-use berth_wire::maps::CollectMap as _;
 use berth_wire::message::{Advised, Message};
 use berth_wire::network::NetworkReport;
-use berth_wire::problems::ProblemList;
+use berth_wire::problems::{Problem, ProblemKind, ProblemList, Severity, SubjectKind};
 use http::Request;
 use http_body_util::Full;
 use serde::{Deserialize, Serialize};
@@ -27,7 +26,6 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use super::overview::{ContainerOverview, HostOverview, Overview, WHY_COMMAND};
-use super::problems::{SubjectLookup, SummaryProblem};
 use super::{ApiResult, json_response, nest};
 use crate::cluster::problems::logs::demultiplex;
 use crate::cluster::{Cluster, JoinedHost};
@@ -187,8 +185,8 @@ struct Summary<'a> {
     /// Whether the client may read logs.
     logs: bool,
     hosts: &'a [HostOverview],
-    problems: Vec<SummaryProblem<'a>>,
     problem_list: &'a ProblemList,
+    down_services: BTreeSet<String>,
     services: Vec<Value>,
     has_stacks: bool,
     routes: &'a [RouteReport],
@@ -211,37 +209,44 @@ struct ContainerDetails<'a> {
 fn summary(joined: &JoinedHost, overview: &Overview, problem_list: &ProblemList) -> Value {
     let mut advice = Advised::from(());
     let https = nest(&mut advice, overview.https(joined));
-    let has_problems = !problem_list.problems.is_empty();
-    let stacks = if has_problems { overview.stacks() } else { Vec::new() };
-    let containers = if has_problems {
-        overview.containers()
-    } else {
-        Vec::new()
-    };
-    let lookup = SubjectLookup {
-        services: stacks
-            .iter()
-            .map(|service| (service.name.as_str(), &service.document))
-            .collect_map(),
-        containers: containers
-            .iter()
-            .map(|row| (row.id.short(), row.id.as_str()))
-            .collect_map(),
-        routes: &https.routes,
-    };
 
     let summary = Summary {
         is_current: overview.is_current,
         logs: overview.shows_details,
         hosts: &overview.hosts,
-        problems: lookup.render(problem_list, &mut advice),
         problem_list,
+        down_services: down_services(overview, problem_list),
         services: overview.services(),
         has_stacks: overview.view.services.live().next().is_some(),
         routes: &https.routes,
         network: overview.network().map(|network| nest(&mut advice, network)),
     };
     json!(advice.with_document(summary))
+}
+
+/// The names of the services that do not serve. The list alone does not say that of those that a problem affects.
+fn down_services(overview: &Overview, list: &ProblemList) -> BTreeSet<String> {
+    if list.problems.is_empty() {
+        return BTreeSet::new();
+    }
+
+    // A crash loop is an outage also in the moments in which a task runs.
+    let is_outage = |problem: &&Problem| {
+        use ProblemKind::{CrashLoop, DeployFailed, ServiceDown};
+        problem.subject.kind == SubjectKind::Service
+            && problem.severity == Severity::Serious
+            && matches!(problem.kind, ServiceDown | CrashLoop | DeployFailed)
+    };
+    let listed = list
+        .problems
+        .iter()
+        .filter(is_outage)
+        .map(|problem| problem.subject.name.clone());
+
+    let without_replicas = overview.stacks().into_iter().filter(|service| service.is_down);
+    listed
+        .chain(without_replicas.map(|service| service.name.clone()))
+        .collect()
 }
 
 fn json_body(document: &impl serde::Serialize) -> Option<(&'static str, Vec<u8>)> {
