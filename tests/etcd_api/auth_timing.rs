@@ -42,21 +42,7 @@ fn send_request(address: SocketAddr, method: &str, target: &str, credentials: &[
 }
 
 fn basic_auth(name: &str, password: &str) -> String {
-    const BASE64_ALPHABET: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
-    let pair = format!("{name}:{password}");
-    let mut text = String::from("Basic ");
-    for group in pair.as_bytes().chunks(3) {
-        let bits = group.iter().fold(0, |bits, byte| bits << 8 | u32::from(*byte)) << (8 * (3 - group.len()));
-        for letter in 0..4 {
-            let index = usize::try_from(bits >> (18 - 6 * letter) & 63).unwrap();
-            text.push(if letter <= group.len() {
-                char::from(BASE64_ALPHABET[index])
-            } else {
-                '='
-            });
-        }
-    }
-    text
+    format!("Basic {}", berth_harness::base64(format!("{name}:{password}")))
 }
 
 fn assert_success(response: &Response) {

@@ -38,13 +38,7 @@ impl Sha256 {
 }
 
 fn digest_string(digest: &[u8]) -> String {
-    use std::fmt::Write as _;
-    let mut text = String::with_capacity("sha256:".len() + 2 * digest.len());
-    text.push_str("sha256:");
-    for byte in digest {
-        write!(text, "{byte:02x}").expect("writing to a string does not fail");
-    }
-    text
+    format!("sha256:{}", hex::encode(digest))
 }
 
 /// Hashes a sequence of length-prefixed parts, so that their boundaries are unambiguous.

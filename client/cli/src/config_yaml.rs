@@ -1,11 +1,8 @@
 //! Parses etcd's YAML config file: keys are flag names, with the TLS flags in two nested groups.
-//!
-//! Anchors and aliases are rejected: config files do not need them, and they let a few lines expand to gigabytes.
 
 use std::path::Path;
 
-use berth_compose::YamlParser;
-use libyaml_safer::{Error, EventData, Mark, ScalarStyle};
+use berth_compose::{YamlNode, YamlValue, parse_yaml};
 
 use crate::args::etcd::ConfigFileSetting;
 use crate::config_file;
@@ -19,195 +16,110 @@ const ESCAPED_COLON: &str = "\u{e000}:";
 
 /// Loads the settings from a YAML config file. Errors include the file, line and key.
 pub fn load(file: &Path) -> Result<Vec<ConfigFileSetting>, String> {
-    let text = config_file::read(file)?;
-    let mut reader = SettingsParser {
-        tokens: Tokens::new(file, &text),
-        settings: Vec::new(),
+    parse_settings(file, &config_file::read(file)?)
+}
+
+fn parse_settings(file: &Path, text: &str) -> Result<Vec<ConfigFileSetting>, String> {
+    let mut settings = Vec::new();
+    let Some(document) = parse_document(file, text)? else {
+        return Ok(settings);
     };
-    reader.read_document()?;
-    Ok(reader.settings)
+
+    for (key, node) in entries(&document, "expected a mapping of settings (NAME: VALUE)")? {
+        if !matches!(node.value, YamlValue::Map(_)) {
+            add_setting(&mut settings, key.to_owned(), key, node)?;
+            continue;
+        }
+
+        let unknown = format!("{key}: unknown settings group");
+        let section = TLS_SECTIONS.into_iter().find(|(name, _)| *name == key);
+        let (section, prefix) = section.ok_or_else(|| error_at(node, &unknown))?;
+        for (key, node) in entries(node, &unknown)? {
+            add_setting(
+                &mut settings,
+                format!("{prefix}{key}"),
+                &format!("{section}: {key}"),
+                node,
+            )?;
+        }
+    }
+    Ok(settings)
 }
 
-/// A simplified YAML event.
-#[derive(Debug)]
-pub(crate) enum Token {
-    /// A scalar; `None` for null.
-    Text(Option<String>),
-    /// Start of a list.
-    List,
-    /// Start of a mapping.
-    Mapping,
-    /// End of a list or mapping.
-    Close,
-    /// Start of a document.
-    Document,
-    /// End of input.
-    End,
+/// Adds the value of the flag `name`, unless it is null. Messages call it `label`.
+fn add_setting(
+    settings: &mut Vec<ConfigFileSetting>,
+    name: String,
+    label: &str,
+    node: &YamlNode,
+) -> Result<(), String> {
+    let Some(value) = flag_value(label, node)? else {
+        return Ok(());
+    };
+    // A TLS flag can stand both in its section and outside of it.
+    if settings.iter().any(|setting| setting.name == name) {
+        return Err(error_at(node, &format!("{label}: it is given twice")));
+    }
+
+    let location = format!("{}: {label}", node.location);
+    settings.push(ConfigFileSetting { name, value, location });
+    Ok(())
 }
 
-/// A stream of YAML tokens from a file.
-#[derive(Debug)]
-pub(crate) struct Tokens<'a> {
-    file: &'a Path,
-    text: &'a str,
-    parser: YamlParser,
-    /// Line number of the last token.
-    pub(crate) line: usize,
-}
+/// Parses the only document of a file with settings; `None` if the file is empty.
+pub(crate) fn parse_document(file: &Path, text: &str) -> Result<Option<YamlNode>, String> {
+    let text = escape_leading_colons(&strip_stray_tabs(text));
+    let documents = parse_yaml(&file.display().to_string(), &text).map_err(|error| error.to_string())?;
 
-struct SettingsParser<'a> {
-    tokens: Tokens<'a>,
-    settings: Vec<ConfigFileSetting>,
-}
-
-impl<'a> Tokens<'a> {
-    pub(crate) fn new(file: &'a Path, text: &'a str) -> Self {
-        Self {
-            file,
-            text,
-            parser: YamlParser::new(&escape_leading_colons(&strip_stray_tabs(text))),
-            line: 1,
-        }
-    }
-
-    /// Returns an error located at the last token's line.
-    pub(crate) fn error<T>(&self, message: &str) -> Result<T, String> {
-        Err(format!("{} line {}: {message}", self.file.display(), self.line))
-    }
-
-    /// Returns the next token, or [`Token::End`] at end of file.
-    pub(crate) fn next(&mut self) -> Result<Token, String> {
-        loop {
-            let event = match self.parser.next_event() {
-                Ok(event) => event,
-                Err(error) => {
-                    self.line = error_line(self.text, &error);
-                    return self.error(error.problem());
-                }
-            };
-            self.line = line_number(event.start_mark);
-
-            let (token, anchor) = match event.data {
-                EventData::Scalar {
-                    value, style, anchor, ..
-                } => {
-                    if style == ScalarStyle::Plain && is_null(&value) {
-                        (Token::Text(None), anchor)
-                    } else {
-                        (Token::Text(Some(value.replace(ESCAPED_COLON, ":"))), anchor)
-                    }
-                }
-                EventData::SequenceStart { anchor, .. } => (Token::List, anchor),
-                EventData::MappingStart { anchor, .. } => (Token::Mapping, anchor),
-                // An alias always has an anchor and is rejected below, so its token does not matter.
-                EventData::Alias { anchor } => (Token::List, Some(anchor)),
-                EventData::SequenceEnd | EventData::MappingEnd => (Token::Close, None),
-                EventData::DocumentStart { .. } => (Token::Document, None),
-                EventData::StreamEnd => (Token::End, None),
-                EventData::StreamStart { .. } | EventData::DocumentEnd { .. } => continue,
-            };
-
-            if anchor.is_some() {
-                return self.error("anchors and aliases are not supported");
-            }
-            return Ok(token);
-        }
-    }
-
-    /// Consumes tokens up to the start of the top-level YAML mapping; returns false if the file is empty.
-    /// Fails with the message `expected` if the document is not a mapping.
-    pub(crate) fn enter_document(&mut self, expected: &str) -> Result<bool, String> {
-        loop {
-            match self.next()? {
-                Token::End => return Ok(false),
-                Token::Mapping => return Ok(true),
-                Token::Document | Token::Text(None) => {}
-                Token::Text(Some(_)) | Token::List | Token::Close => return self.error(expected),
-            }
-        }
-    }
-
-    /// Checks that no second document follows.
-    pub(crate) fn expect_end(&mut self) -> Result<(), String> {
-        match self.next()? {
-            Token::End => Ok(()),
-            Token::Document | Token::Text(_) | Token::List | Token::Mapping | Token::Close => {
-                self.error("unexpected second document")
-            }
-        }
-    }
-
-    /// Reads a YAML list whose start token has been consumed, and joins its items with commas.
-    pub(crate) fn read_list(&mut self, key: &str) -> Result<String, String> {
-        let mut texts: Vec<String> = Vec::new();
-        loop {
-            match self.next()? {
-                Token::Close => return Ok(texts.join(",")),
-                Token::Text(text) => texts.extend(text),
-                Token::List | Token::Mapping | Token::Document | Token::End => {
-                    return self.error(&format!("{key}: expected a list of strings"));
-                }
-            }
-        }
+    let mut documents = documents
+        .into_iter()
+        .filter(|document| document.value != YamlValue::Null);
+    let first = documents.next();
+    match documents.next() {
+        Some(second) => Err(error_at(&second, "unexpected second document")),
+        None => Ok(first),
     }
 }
 
-impl SettingsParser<'_> {
-    /// Parses the file's only YAML document, which must be empty or a mapping.
-    fn read_document(&mut self) -> Result<(), String> {
-        if self
-            .tokens
-            .enter_document("expected a mapping of settings (NAME: VALUE)")?
-        {
-            self.read_mapping(None)?;
-            self.tokens.expect_end()?;
+/// The entries of a mapping, in the order of their lines. Any other value fails with the message `expected`.
+pub(crate) fn entries<'a>(node: &'a YamlNode, expected: &str) -> Result<Vec<(&'a str, &'a YamlNode)>, String> {
+    let YamlValue::Map(map) = &node.value else {
+        return Err(error_at(node, expected));
+    };
+    let mut entries = Vec::from_iter(map.iter().map(|(key, node)| (key.as_str(), node)));
+    entries.sort_by_key(|(_, node)| node.location.line);
+    Ok(entries)
+}
+
+/// A setting's value in command-line syntax, where commas join a list. Null leaves the flag unset.
+pub(crate) fn flag_value(label: &str, node: &YamlNode) -> Result<Option<String>, String> {
+    let items = match &node.value {
+        YamlValue::Null => return Ok(None),
+        YamlValue::Text { .. } => std::slice::from_ref(node),
+        YamlValue::List(items) => items.as_slice(),
+        YamlValue::Map(_) => {
+            return Err(error_at(
+                node,
+                &format!("{label}: expected a string, a number or a list"),
+            ));
         }
-        Ok(())
-    }
+    };
 
-    /// Reads settings up to the end of the current YAML mapping. In a nested TLS section, `group` is the section's name
-    /// and the flag prefix that its keys get.
-    fn read_mapping(&mut self, group: Option<(&str, &str)>) -> Result<(), String> {
-        loop {
-            let key = match self.tokens.next()? {
-                Token::Close => return Ok(()),
-                Token::Text(Some(key)) => key,
-                Token::Text(None) | Token::List | Token::Mapping | Token::Document | Token::End => {
-                    return self.tokens.error("expected a name");
-                }
-            };
-            let file = self.tokens.file.display();
-            let line = self.tokens.line;
-            let location = match group {
-                Some((group, _)) => format!("{file} line {line}: {group}: {key}"),
-                None => format!("{file} line {line}: {key}"),
-            };
-
-            let value = match self.tokens.next()? {
-                Token::Text(None) => continue,
-                Token::Text(Some(value)) => value,
-                Token::List => self.tokens.read_list(&key)?,
-                Token::Mapping if group.is_none() => {
-                    let Some(group) = TLS_SECTIONS.into_iter().find(|(name, _)| *name == key) else {
-                        return self.tokens.error(&format!("{key}: unknown settings group"));
-                    };
-                    self.read_mapping(Some(group))?;
-                    continue;
-                }
-                Token::Mapping | Token::Close | Token::Document | Token::End => {
-                    return self
-                        .tokens
-                        .error(&format!("{key}: expected a string, a number or a list"));
-                }
-            };
-
-            let name = format!("{}{key}", group.map_or("", |(_, prefix)| prefix));
-            if self.settings.iter().any(|setting| setting.name == name) {
-                return self.tokens.error(&format!("{key}: it is given twice"));
+    let mut texts = Vec::new();
+    for item in items {
+        match &item.value {
+            YamlValue::Null => {}
+            YamlValue::Text { text, .. } => texts.push(text.replace(ESCAPED_COLON, ":")),
+            YamlValue::List(_) | YamlValue::Map(_) => {
+                return Err(error_at(item, &format!("{label}: expected a list of strings")));
             }
-            self.settings.push(ConfigFileSetting { name, value, location });
         }
     }
+    Ok(Some(texts.join(",")))
+}
+
+fn error_at(node: &YamlNode, message: &str) -> String {
+    format!("{}: {message}", node.location)
 }
 
 /// Removes tab indentation from blank lines and comments. YAML 1.2 allows it, but libyaml does not.
@@ -238,49 +150,16 @@ fn escape_leading_colons(text: &str) -> String {
     out
 }
 
-/// The 1-based line number of a parser position.
-fn line_number(mark: Mark) -> usize {
-    usize::try_from(mark.line).unwrap_or(usize::MAX).saturating_add(1)
-}
-
-/// The line to report for a syntax error. For a quoted string, this is the line of the opening quote.
-fn error_line(text: &str, error: &Error) -> usize {
-    let in_quotes = error
-        .context()
-        .is_some_and(|context| context.ends_with("quoted scalar"));
-    let mark = if in_quotes {
-        error.context_mark()
-    } else {
-        error.problem_mark()
-    };
-    if let Some(mark) = mark {
-        return line_number(mark);
-    }
-    // libyaml gives no line number for an invalid control character, so search for it.
-    let is_invalid = |c: char| c.is_control() && !matches!(c, '\t' | '\r' | '\u{85}');
-    text.lines()
-        .position(|line| line.contains(is_invalid))
-        .map_or(1, |index| index + 1)
-}
-
-fn is_null(text: &str) -> bool {
-    matches!(text, "" | "~" | "null" | "Null" | "NULL")
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     fn parse_to_string(text: &str) -> String {
-        let mut reader = SettingsParser {
-            tokens: Tokens::new(Path::new("f"), text),
-            settings: Vec::new(),
-        };
-        match reader.read_document() {
+        match parse_settings(Path::new("f"), text) {
             Err(error) => error,
-            Ok(()) => {
+            Ok(settings) => {
                 let pair = |setting: &ConfigFileSetting| format!("{}={}", setting.name, setting.value);
-                reader.settings.iter().map(pair).collect::<Vec<_>>().join(" ")
+                settings.iter().map(pair).collect::<Vec<_>>().join(" ")
             }
         }
     }
@@ -304,19 +183,23 @@ mod tests {
             (String::new(), String::new())
         );
         assert_eq!(parse_to_string("wal-dir: ''"), "wal-dir=");
+        assert_eq!(parse_to_string("a: &x 1\nb: *x"), "a=1 b=1");
     }
 
     #[test]
     fn errors_name_the_key_and_line() {
         for (text, expected) in [
-            ("name: a\nname: b", "f line 2: name: it is given twice"),
-            ("a: &x 1\nb: *x", "f line 1: anchors and aliases are not supported"),
+            ("name: a\nname: b", "f line 2: name: already defined on line 1"),
+            (
+                "key-file: a\nclient-transport-security:\n  key-file: b",
+                "f line 3: client-transport-security: key-file: it is given twice",
+            ),
             ("- a", "f line 1: expected a mapping of settings (NAME: VALUE)"),
             ("just text", "f line 1: expected a mapping of settings (NAME: VALUE)"),
-            ("x:\n  y: 1", "f line 2: x: unknown settings group"),
+            ("x:\n  y: 1", "f line 1: x: unknown settings group"),
             ("name: [[a]]", "f line 1: name: expected a list of strings"),
-            ("name: a\n---\nname: b", "f line 2: unexpected second document"),
-            ("[a]: b", "f line 1: expected a name"),
+            ("name: a\n---\nname: b", "f line 3: unexpected second document"),
+            ("[a]: b", "f line 1: expected a name followed by a colon"),
         ] {
             assert_eq!(parse_to_string(text), expected, "{text}");
         }

@@ -13,7 +13,7 @@ pub(crate) fn bytes<const N: usize>() -> io::Result<[u8; N]> {
 
 /// `N` random bytes, as two lower-case hex digits each.
 pub(crate) fn hex<const N: usize>() -> io::Result<String> {
-    Ok(bytes::<N>()?.iter().map(|byte| format!("{byte:02x}")).collect())
+    bytes::<N>().map(hex::encode)
 }
 
 #[cfg(test)]

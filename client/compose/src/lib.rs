@@ -50,4 +50,5 @@ pub use service::{
     BuildConfig, BuildSecret, BuildSecretSource, Condition, Dependency, PullPolicy, SERVICE_CONTEXT_PREFIX, Service,
     shell_split,
 };
-pub use yaml::{MAX_FILE_BYTES, YamlParser};
+pub use tree::{Node as YamlNode, Value as YamlValue};
+pub use yaml::{MAX_FILE_BYTES, parse_yaml};

@@ -163,7 +163,7 @@ impl Project {
         let request = self.plain_request(service, &first);
         let document = serde_json::json!([request, service.uploads, service.platform]);
         let digest = Sha256::digest(format!("{document}{}", service.hooks.label().unwrap_or_default()));
-        digest.iter().map(|byte| format!("{byte:02x}")).collect()
+        hex::encode(digest)
     }
 
     pub(crate) fn config_files_label(&self) -> String {

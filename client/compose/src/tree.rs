@@ -20,22 +20,29 @@ pub(crate) enum MergeMode {
 
 /// A YAML value with its source location. For a value in a mapping, the location is the line of its key.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Node {
-    pub(crate) location: SourceLocation,
-    pub(crate) value: Value,
+pub struct Node {
+    /// The file and line.
+    pub location: SourceLocation,
+    /// The value, with its aliases and merge keys resolved.
+    pub value: Value,
     pub(crate) merge_mode: MergeMode,
 }
 
 /// A YAML value.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Value {
+pub enum Value {
+    /// `null`, `~` or nothing.
     Null,
+    /// Any other scalar.
     Text {
+        /// The scalar without its quotes and escapes.
         text: String,
         /// The scalar was unquoted, so it may be read as a number or boolean.
         plain: bool,
     },
+    /// A sequence.
     List(Vec<Node>),
+    /// A mapping, sorted by key.
     Map(Map),
 }
 

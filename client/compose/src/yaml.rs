@@ -8,13 +8,12 @@ mod tag_workaround;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use libyaml_safer::{Event, EventData, ScalarStyle};
-
-pub use parser::YamlParser;
+use libyaml_safer::{Error, Event, EventData, ScalarStyle};
 
 use crate::budget::Budget;
 use crate::error::{Result, SourceLocation};
 use crate::tree::{Map, MergeMode, Node, Value};
+use parser::YamlParser;
 
 /// Maximum size of a Compose file.
 pub const MAX_FILE_BYTES: usize = 4 << 20;
@@ -58,6 +57,14 @@ struct Builder<'a> {
     documents: Vec<Node>,
 }
 
+/// Parses the YAML documents of a file that belongs to no Compose project, such as etcd's configuration.
+///
+/// # Errors
+/// On invalid YAML, a repeated key, or aliases that expand beyond the limits of a project.
+pub fn parse_yaml(file: &str, text: &str) -> Result<Vec<Node>> {
+    parse(&Arc::from(file), text, &Budget::default())
+}
+
 /// Parses a file's YAML documents. An empty document is `Null`, and an empty file yields one `Null`.
 pub(crate) fn parse(file: &Arc<str>, text: &str, budget: &Budget) -> Result<Vec<Node>> {
     let start = SourceLocation {
@@ -81,9 +88,7 @@ pub(crate) fn parse(file: &Arc<str>, text: &str, budget: &Budget) -> Result<Vec<
     let mut parser = YamlParser::new(text);
     loop {
         let event = parser.next_event().map_err(|error| {
-            let mark = error.problem_mark().or(error.context_mark());
-            let line = mark.map_or(0, |mark| one_based_line(mark.line));
-            let (line, message) = explain_parse_error(text, line, error.problem());
+            let (line, message) = explain_parse_error(text, error_line(text, &error), error.problem());
             builder.location(line).error(message)
         })?;
         if event.data == EventData::StreamEnd {
@@ -101,6 +106,23 @@ pub(crate) fn parse(file: &Arc<str>, text: &str, budget: &Budget) -> Result<Vec<
 /// Converts the parser's 0-based line number to 1-based.
 fn one_based_line(line: u64) -> usize {
     usize::try_from(line).unwrap_or(usize::MAX).saturating_add(1)
+}
+
+/// The line of a syntax error, or 0 if it is unknown. For a quoted string, this is the line of the opening quote.
+fn error_line(text: &str, error: &Error) -> usize {
+    let is_in_quotes = error
+        .context()
+        .is_some_and(|context| context.ends_with("quoted scalar"));
+    let mark = error.problem_mark().filter(|_| !is_in_quotes).or(error.context_mark());
+    if let Some(mark) = mark {
+        return one_based_line(mark.line);
+    }
+
+    // libyaml gives no line number for an invalid control character, so search for it.
+    let is_invalid = |ch: char| ch.is_control() && !matches!(ch, '\t' | '\r' | '\u{85}');
+    text.lines()
+        .position(|line| line.contains(is_invalid))
+        .map_or(0, |index| index + 1)
 }
 
 /// Recognizes common YAML mistakes in a line, to give a clearer message than the parser's.

@@ -313,10 +313,5 @@ pub(crate) fn sha256_digest(bytes: &[u8]) -> String {
 }
 
 pub(crate) fn format_sha256_digest(digest: &[u8]) -> String {
-    use std::fmt::Write as _;
-    digest.iter().fold("sha256:".to_owned(), |mut text, byte| {
-        // Ignore the result: writing to a `String` cannot fail.
-        let _ = write!(text, "{byte:02x}");
-        text
-    })
+    format!("sha256:{}", hex::encode(digest))
 }

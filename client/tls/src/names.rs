@@ -111,5 +111,5 @@ pub(crate) fn alt_names_match(parsed: &X509Certificate<'_>, host: &str) -> bool 
 #[must_use]
 pub fn fingerprint(certificate: &[u8]) -> String {
     let digest = Sha256::digest(certificate);
-    digest.iter().map(|byte| format!("{byte:02x}")).collect()
+    hex::encode(digest)
 }

@@ -40,8 +40,7 @@ struct DockerEndpoint {
 pub(super) fn read(name: &str) -> anyhow::Result<Context> {
     let config = docker_directory().context("--context: neither DOCKER_CONFIG nor HOME is set")?;
     let store = config.join("contexts");
-    let hash = digest(&SHA256, name.as_bytes());
-    let id: String = hash.as_ref().iter().map(|byte| format!("{byte:02x}")).collect();
+    let id = hex::encode(digest(&SHA256, name.as_bytes()));
     let path = store.join("meta").join(&id).join("meta.json");
     if !path.try_exists().unwrap_or(true) {
         let store = store.display();

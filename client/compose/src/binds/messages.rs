@@ -44,7 +44,7 @@ impl Note {
         let statement = &text[..advice_start.unwrap_or(text.len())];
 
         let hash = Sha256::digest(format!("{statement}\n{content}"));
-        let key = hash.iter().take(KEY_BYTES).map(|byte| format!("{byte:02x}")).collect();
+        let key = hex::encode(&hash[..KEY_BYTES]);
         Self { message, key }
     }
 }

@@ -205,11 +205,7 @@ fn image_volumes(service: &Service, image: &ImageConfig) -> Vec<Mount> {
 
 /// The volume that each slot gets for an anonymous one, which would end with its task.
 fn slot_volume(project: &Project, service: &Service, target: &str) -> VolumeCreate {
-    let hash: String = Sha256::digest(target)
-        .iter()
-        .take(4)
-        .map(|byte| format!("{byte:02x}"))
-        .collect();
+    let hash = hex::encode(&Sha256::digest(target)[..4]);
     let key = format!("{}_{hash}", service.name);
     let mut labels = names::volume_labels(&project.name, &key);
     labels.insert(names::SERVICE_LABEL.to_owned(), service.name.clone());

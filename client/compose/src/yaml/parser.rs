@@ -1,14 +1,13 @@
 //! Wraps `libyaml_safer` with guards against the inputs that make it panic.
 
-use std::fmt;
 use std::io::Cursor;
 
 use libyaml_safer::{Error, Event, EventData, Parser, ScalarStyle};
 
 use super::tag_workaround;
 
-/// A YAML event parser, shared by Compose files and the CLI's config files.
-pub struct YamlParser {
+/// A YAML event parser.
+pub(super) struct YamlParser {
     parser: Parser<Cursor<String>>,
     /// If the YAML text lacked a trailing newline, the offset at which one was appended.
     added_newline: Option<u64>,
@@ -16,7 +15,7 @@ pub struct YamlParser {
 
 impl YamlParser {
     /// Creates a parser over a copy of `text`.
-    pub fn new(text: &str) -> Self {
+    pub(super) fn new(text: &str) -> Self {
         let mut input = tag_workaround::insert_tabs(text).into_owned();
         // Append a trailing newline if it is missing, because the YAML parser requires one.
         let added_newline = (!input.ends_with('\n')).then_some(input.len() as u64);
@@ -32,7 +31,7 @@ impl YamlParser {
     ///
     /// # Errors
     /// Fails on invalid YAML.
-    pub fn next_event(&mut self) -> Result<Event, Error> {
+    pub(super) fn next_event(&mut self) -> Result<Event, Error> {
         let mut event = self.parser.parse()?;
         let has_added_newline = self.added_newline.is_some_and(|offset| event.end_mark.index > offset);
         if let EventData::Scalar { value, style, .. } = &mut event.data {
@@ -43,11 +42,5 @@ impl YamlParser {
             }
         }
         Ok(event)
-    }
-}
-
-impl fmt::Debug for YamlParser {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.debug_struct("YamlParser").finish_non_exhaustive()
     }
 }

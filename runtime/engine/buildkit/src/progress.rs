@@ -87,7 +87,7 @@ impl Progress {
     pub(crate) async fn start_step(&self, name: impl Into<String>) -> Step<'_> {
         let number = self.steps.fetch_add(1, Ordering::Relaxed);
         let digest = Sha256::digest(format!("{} {number}", self.name));
-        let digest: String = digest.iter().map(|byte| format!("{byte:02x}")).collect();
+        let digest = hex::encode(digest);
         let step = Step {
             progress: self,
             vertex: Vertex {

@@ -146,7 +146,7 @@ impl Tunnel {
     /// # Errors
     /// When the file is damaged or cannot be read or written.
     pub fn public_key(&self) -> Result<String, ExecError> {
-        Ok(key::to_hex(&key::public_key(&self.key.load()?)))
+        Ok(hex::encode(key::public_key(&self.key.load()?)))
     }
 
     /// What encrypts the traffic.
@@ -294,7 +294,7 @@ impl Tunnel {
         let alias = format!(
             "{} {ENCRYPTED} {}",
             identity(network),
-            key::to_hex(&key::public_key(&key))
+            hex::encode(key::public_key(&key))
         );
 
         if state.encryption.is_none() {

@@ -80,16 +80,14 @@ pub(crate) fn parse_key(text: &str, flags: KeyspaceFlags) -> Result<Bytes, Failu
     if !flags.hex {
         return Ok(text.to_owned().into());
     }
-    let digit = |byte: &u8| char::from(*byte).to_digit(16);
-    let byte = |pair: &[u8]| u8::try_from(digit(pair.first()?)? * 16 + digit(pair.get(1)?)?).ok();
-    let key: Option<Bytes> = text.as_bytes().chunks(2).map(byte).collect();
-    key.ok_or_else(|| Failure::usage(format!("--hex: {text:?} is not pairs of hexadecimal digits")))
+    let key = hex::decode(text).map(Bytes::from);
+    key.map_err(|_| Failure::usage(format!("--hex: {text:?} is not pairs of hexadecimal digits")))
 }
 
 /// A key on one line. Unless it is printable text, it is quoted and escaped.
 pub(crate) fn display_key(key: &[u8], hex: bool) -> String {
     match str::from_utf8(key) {
-        _ if hex => key.iter().map(|byte| format!("{byte:02x}")).collect(),
+        _ if hex => hex::encode(key),
         Ok(text) if !text.contains(char::is_control) && !text.starts_with('"') => text.to_owned(),
         Ok(_) | Err(_) => format!("\"{}\"", key.escape_ascii()),
     }

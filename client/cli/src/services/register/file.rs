@@ -6,8 +6,7 @@ use clap::{Arg, Args, Command, FromArgMatches};
 use toml::de::{DeTable, DeValue};
 
 use crate::args::ServiceFlags;
-use crate::config_file;
-use crate::config_yaml::{Token, Tokens};
+use crate::{config_file, config_yaml};
 
 const INVALID_STRUCTURE_MESSAGE: &str = "expected service names, each with a mapping of FLAG: VALUE";
 
@@ -49,7 +48,7 @@ fn parse_services(file: &Path, text: &str, is_toml: bool) -> Result<Vec<ServiceF
     let entries = if is_toml {
         from_toml(file, text, &command)?
     } else {
-        from_yaml(Tokens::new(file, text))?
+        from_yaml(file, text)?
     };
 
     let mut services: Vec<ServiceFlags> = Vec::new();
@@ -100,53 +99,29 @@ fn find_flag<'a>(command: &'a Command, flag: &str) -> Option<&'a Arg> {
 }
 
 /// Reads a YAML mapping from service names to their settings, in the order of the file.
-fn from_yaml(mut tokens: Tokens<'_>) -> Result<Vec<RawServiceEntry>, String> {
-    let mut entries: Vec<RawServiceEntry> = Vec::new();
-    if !tokens.enter_document(INVALID_STRUCTURE_MESSAGE)? {
+fn from_yaml(file: &Path, text: &str) -> Result<Vec<RawServiceEntry>, String> {
+    let mut entries = Vec::new();
+    let Some(document) = config_yaml::parse_document(file, text)? else {
         return Ok(entries);
-    }
+    };
 
-    while let Some(name) = next_mapping_key(&mut tokens)? {
-        let line = tokens.line;
-        if entries.iter().any(|entry| entry.name == name) {
-            return tokens.error(&format!("{name}: duplicate service"));
+    for (name, service) in config_yaml::entries(&document, INVALID_STRUCTURE_MESSAGE)? {
+        let mut settings = Vec::new();
+        for (flag, node) in config_yaml::entries(service, INVALID_STRUCTURE_MESSAGE)? {
+            let value = config_yaml::flag_value(&format!("{name}: {flag}"), node)?;
+            settings.extend(value.map(|value| Setting {
+                flag: flag.to_owned(),
+                value,
+                line: node.location.line,
+            }));
         }
-        let Token::Mapping = tokens.next()? else {
-            return tokens.error(INVALID_STRUCTURE_MESSAGE);
-        };
-
-        let mut settings: Vec<Setting> = Vec::new();
-        while let Some(flag) = next_mapping_key(&mut tokens)? {
-            let line = tokens.line;
-            if settings.iter().any(|setting| setting.flag == flag) {
-                return tokens.error(&format!("{name}: duplicate setting {flag}"));
-            }
-            let value = match tokens.next()? {
-                Token::Text(value) => value,
-                Token::List => Some(tokens.read_list(&flag)?),
-                Token::Mapping | Token::Close | Token::Document | Token::End => {
-                    return tokens.error(&format!("{name}: {flag}: expected a string, a number or a list"));
-                }
-            };
-            // A null value leaves the flag unset.
-            settings.extend(value.map(|value| Setting { flag, value, line }));
-        }
-        entries.push(RawServiceEntry { name, line, settings });
+        entries.push(RawServiceEntry {
+            name: name.to_owned(),
+            line: service.location.line,
+            settings,
+        });
     }
-
-    tokens.expect_end()?;
     Ok(entries)
-}
-
-/// The next key of a YAML mapping; `None` at its end.
-fn next_mapping_key(tokens: &mut Tokens<'_>) -> Result<Option<String>, String> {
-    match tokens.next()? {
-        Token::Close => Ok(None),
-        Token::Text(Some(name)) => Ok(Some(name)),
-        Token::Text(None) | Token::List | Token::Mapping | Token::Document | Token::End => {
-            tokens.error("expected a name")
-        }
-    }
 }
 
 /// Reads a TOML table of settings for each service, in the order of the file. The settings are flags of `command`.
@@ -236,12 +211,18 @@ mod tests {
             ("db:\n  check: tcp", "f line 1: db: addr is missing"),
             ("a/b:\n  addr: x:1", "f line 1: a/b: invalid value 'a/b'"),
             ("\ndb:\n  addr: x", "f line 3: db: invalid value 'x'"),
-            ("db:\n  addr: x:1\ndb:\n  addr: x:2", "f line 3: db: duplicate service"),
+            (
+                "db:\n  addr: x:1\ndb:\n  addr: x:2",
+                "f line 3: db: already defined on line 1",
+            ),
             (
                 "db:\n  addr: x:1\ne:\n  name: db\n  addr: x:1",
                 "f line 3: e: duplicate service at x:1/tcp",
             ),
-            ("db:\n  addr: x:1\n  addr: x:2", "f line 3: db: duplicate setting addr"),
+            (
+                "db:\n  addr: x:1\n  addr: x:2",
+                "f line 3: addr: already defined on line 2",
+            ),
             ("- db", "f line 1: expected service names"),
             ("db: x:1", "f line 1: expected service names"),
         ] {

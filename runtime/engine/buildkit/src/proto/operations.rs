@@ -43,9 +43,7 @@ impl Definition {
             ..Operation::default()
         };
         let source = source.encode_to_vec();
-        let digest = Sha256::digest(&source);
-        let digest: String = digest.iter().map(|byte| format!("{byte:02x}")).collect();
-        let digest = format!("sha256:{digest}");
+        let digest = format!("sha256:{}", hex::encode(Sha256::digest(&source)));
         // A BuildKit build graph (LLB) ends with an operation that does nothing but point to the result.
         let last = Operation {
             inputs: vec![Input { digest: digest.clone() }],

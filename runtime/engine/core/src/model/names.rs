@@ -96,12 +96,7 @@ pub(crate) fn is_valid_container_name(name: &str) -> bool {
 
 /// Formats 32 random bytes as an ID of 64 hexadecimal digits.
 pub(crate) fn id_from_random_bytes(random: &[u8; 32]) -> String {
-    use std::fmt::Write as _;
-    let digits = random.iter().fold(String::with_capacity(64), |mut id, byte| {
-        write!(id, "{byte:02x}").expect("writing to a String cannot fail");
-        id
-    });
-    berth_plan::container_id_from(digits)
+    berth_plan::container_id_from(hex::encode(random))
 }
 
 const ADJECTIVES: [&str; 24] = [

@@ -38,14 +38,9 @@ fn new_id() -> String {
     let mut bytes = random_bytes();
     bytes[6] = bytes[6] & 0x0f | 0x40;
     bytes[8] = bytes[8] & 0x3f | 0x80;
-    let mut id = String::with_capacity(36);
-    for (index, byte) in bytes.iter().take(16).enumerate() {
-        if [4, 6, 8, 10].contains(&index) {
-            id.push('-');
-        }
-        id.push_str(&format!("{byte:02x}"));
-    }
-    id
+    [0..4, 4..6, 6..8, 8..10, 10..16]
+        .map(|group| hex::encode(&bytes[group]))
+        .join("-")
 }
 
 #[cfg(test)]

@@ -10,6 +10,7 @@ use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 
 use berth_wire::maps::CollectMap as _;
 use berth_wire::network::{Backend, HostNetwork, host_mac};
+use hex::FromHex as _;
 use rustix::fs::{Mode, OFlags};
 
 use super::key::{self, Key};
@@ -192,7 +193,7 @@ impl Encryption {
     fn usable_peers(&self, network: &HostNetwork) -> Peers {
         let mut seen = BTreeSet::from([self.public_key, Key::default()]);
         let peers = network.peers.iter().filter_map(|(number, peer)| {
-            let (key, endpoint) = (key::from_hex(peer.public_key.as_bytes())?, peer.endpoint);
+            let (key, endpoint) = (Key::from_hex(&peer.public_key).ok()?, peer.endpoint);
             seen.insert(key).then_some((*number, PeerConfig { key, endpoint }))
         });
         peers.collect_map()

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 
 use boringtun::x25519::{PublicKey, StaticSecret};
+use hex::FromHex as _;
 use rustix::rand::{GetRandomFlags, getrandom};
 
 use crate::error::ExecError;
@@ -32,7 +33,7 @@ impl KeyFile {
             }
             read => {
                 let damaged = || io::Error::other("not a WireGuard key: remove the file to get a new one");
-                let key = read.and_then(|text| from_hex(text.trim_ascii()).ok_or_else(damaged));
+                let key = read.and_then(|text| Key::from_hex(text.trim_ascii()).map_err(|_| damaged()));
                 key.map_err(ExecError::path("reading", &path))
             }
         }
@@ -50,7 +51,7 @@ fn create(path: &Path) -> io::Result<Key> {
         .truncate(true)
         .mode(0o600)
         .open(&temporary)?;
-    writeln!(file, "{}", to_hex(&key))?;
+    writeln!(file, "{}", hex::encode(key))?;
     file.sync_all()?;
     fs::rename(&temporary, path)?;
     File::open(directory)?.sync_all()?;
@@ -67,18 +68,6 @@ pub(super) fn random<const N: usize>() -> io::Result<[u8; N]> {
 
 pub(super) fn public_key(private: &Key) -> Key {
     PublicKey::from(&StaticSecret::from(*private)).to_bytes()
-}
-
-pub(super) fn to_hex(key: &Key) -> String {
-    key.map(|byte| format!("{byte:02x}")).concat()
-}
-
-pub(super) fn from_hex(text: &[u8]) -> Option<Key> {
-    let digit = |byte: &u8| char::from(*byte).to_digit(16);
-    let bytes = text
-        .chunks(2)
-        .map(|pair| u8::try_from(digit(pair.first()?)? * 16 + digit(pair.get(1)?)?).ok());
-    bytes.collect::<Option<Vec<u8>>>()?.try_into().ok()
 }
 
 #[cfg(test)]

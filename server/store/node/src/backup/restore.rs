@@ -365,7 +365,7 @@ fn new_member(options: &RestoreOptions, digest: &[u8; 32], changes: u64) -> Resu
         name: options.name.clone(),
     })?;
 
-    let digest: String = digest.iter().map(|byte| format!("{byte:02x}")).collect();
+    let digest = hex::encode(digest);
     let mut token = match changes {
         0 => format!("{} {digest}", initial.token),
         _ => format!("{} {digest} {changes}", initial.token),

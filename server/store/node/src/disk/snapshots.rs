@@ -322,13 +322,7 @@ fn write_manifest(
         document = document.add_line("voter", voter);
     }
     if !mark.membership.is_empty() {
-        let membership: String = mark
-            .membership
-            .encode()
-            .iter()
-            .map(|byte| format!("{byte:02x}"))
-            .collect();
-        document = document.add_line("roster", membership);
+        document = document.add_line("roster", hex::encode(mark.membership.encode()));
     }
     for (name, (length, crc)) in checksums {
         document = document.add_line("file", format_args!("{length} {crc:08x} {name}"));
@@ -399,9 +393,7 @@ fn read_manifest(path: &Path) -> Result<Manifest, DiskError> {
 }
 
 fn read_membership(line: &str) -> Option<Membership> {
-    let digits = line.as_bytes().chunks(2);
-    let bytes = digits.map(|pair| u8::from_str_radix(std::str::from_utf8(pair).ok()?, 16).ok());
-    Membership::decode(&bytes.collect::<Option<Vec<u8>>>()?).ok()
+    Membership::decode(&hex::decode(line).ok()?).ok()
 }
 
 fn read_file_line(line: &str) -> Option<(String, (u64, u32))> {
