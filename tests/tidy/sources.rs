@@ -60,6 +60,39 @@ fn files_stay_short_enough_to_read() {
 }
 
 #[test]
+fn one_module_knows_the_encodings_of_text_files() {
+    let marks = [
+        "encoding_rs",
+        "from_utf16",
+        "\\xef\\xbb",
+        "0xef, 0xbb",
+        "\\xff\\xfe",
+        "0xff, 0xfe",
+        "u{feff}",
+    ];
+    let exceptions = [
+        "client/wire/src/text.rs",
+        // It removes invisible characters from the text of an alert.
+        "client/wire/src/alerts.rs",
+    ];
+
+    let mut violations = Vec::new();
+    for path in rust_files() {
+        let is_exception = exceptions.iter().any(|exception| path == Path::new(exception));
+        if is_exception || is_test_file(&path) || path.ends_with("fuzz.rs") {
+            continue;
+        }
+        let text = read_repository_file(&path);
+        for (number, line) in (1..).zip(text.lines().take(non_test_lines(&text))) {
+            if marks.iter().any(|mark| line.contains(mark)) {
+                violations.push(format!("{}:{number}: {}", path.display(), line.trim()));
+            }
+        }
+    }
+    assert_no_violations("read a user's file with berth_wire::text", &violations);
+}
+
+#[test]
 fn no_file_has_a_generic_name() {
     let generic_names = ["utils.rs", "util.rs", "helpers.rs", "common.rs", "misc.rs", "mod.rs"];
     let violations: Vec<String> = rust_files()

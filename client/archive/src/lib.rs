@@ -12,7 +12,6 @@ mod id_map;
 mod local_system;
 mod pack;
 mod patterns;
-mod text;
 
 pub use copy_image::CopyImage;
 #[cfg(target_os = "linux")]
@@ -27,5 +26,4 @@ pub use pack::{
     MAX_PATH_BYTES, PackMode, WHITEOUT_PREFIX, canonical_digest, canonical_digest_and_size, end_archive, file_header,
     is_opaque_at, pack_directory, pack_file, pack_filtered, pack_layer, pack_text_file, pack_text_with_owner, padding,
 };
-pub use patterns::{IgnoreError, IgnoreRules, PatternError, is_pattern, name_matches};
-pub use text::decode as decode_text;
+pub use patterns::{IgnoreError, IgnoreRules, PatternError, is_pattern};

@@ -1,23 +1,19 @@
-//! Glob patterns for Dockerfiles and `.dockerignore`, with Go's matching rules. No I/O.
+//! The rules of a `.dockerignore` file. No I/O.
 
-use std::iter::Peekable;
-use std::str::Chars;
+use berth_wire::glob::{Glob, GlobError};
 
-/// A glob syntax error.
+/// Why a line is no rule.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum PatternError {
-    /// An unclosed `[`.
-    #[error("unclosed [")]
-    UnclosedBracket,
-    /// An empty character class or incomplete range.
-    #[error("missing character between [ and ]")]
-    InvalidClass,
-    /// The pattern ends in a backslash.
-    #[error("trailing backslash")]
-    TrailingBackslash,
+    /// The glob is malformed.
+    #[error(transparent)]
+    Glob(#[from] GlobError),
     /// A `!` with no pattern after it.
     #[error("missing path after !")]
     EmptyNegation,
+    /// No path has this byte, so the rule would exclude nothing. UTF-16 without a byte order mark is full of them.
+    #[error("it has a zero byte: save the file as UTF-8")]
+    ZeroByte,
 }
 
 /// An invalid `.dockerignore` line. It fails the build, because the files it was meant to exclude are unknown.
@@ -32,104 +28,6 @@ pub struct IgnoreError {
     pub reason: PatternError,
 }
 
-/// An element of a parsed glob pattern.
-#[derive(Debug, Clone, PartialEq, Eq)]
-enum GlobToken {
-    /// `*`: any number of characters.
-    Star,
-    /// `?`: any single character.
-    Any,
-    /// A literal character.
-    Literal(char),
-    /// A character class such as `[a-z]`, optionally negated.
-    Class {
-        ranges: Vec<(char, char)>,
-        is_negated: bool,
-    },
-}
-
-impl GlobToken {
-    fn matches(&self, ch: char) -> bool {
-        match self {
-            GlobToken::Star | GlobToken::Any => true,
-            GlobToken::Literal(literal) => *literal == ch,
-            GlobToken::Class { ranges, is_negated } => {
-                let mut ranges = ranges.iter();
-                ranges.any(|(first, last)| (first..=last).contains(&&ch)) != *is_negated
-            }
-        }
-    }
-}
-
-/// Parses `*`, `?`, `[a-z]`, `[^a]` and backslash escapes.
-fn parse_glob(pattern: &str) -> Result<Vec<GlobToken>, PatternError> {
-    let mut chars = pattern.chars().peekable();
-    let mut tokens = Vec::new();
-    while let Some(ch) = chars.next() {
-        tokens.push(match ch {
-            '*' => GlobToken::Star,
-            '?' => GlobToken::Any,
-            '[' => parse_class(&mut chars)?,
-            '\\' => GlobToken::Literal(chars.next().ok_or(PatternError::TrailingBackslash)?),
-            ch => GlobToken::Literal(ch),
-        });
-    }
-    Ok(tokens)
-}
-
-/// Parses a character class, starting after the `[`.
-fn parse_class(chars: &mut Peekable<Chars<'_>>) -> Result<GlobToken, PatternError> {
-    let is_negated = chars.next_if_eq(&'^').is_some();
-    let mut ranges = Vec::new();
-    while ranges.is_empty() || chars.next_if_eq(&']').is_none() {
-        let first = parse_range_endpoint(chars)?;
-        let is_range = chars.next_if_eq(&'-').is_some();
-        let last = if is_range { parse_range_endpoint(chars)? } else { first };
-        ranges.push((first, last));
-    }
-    Ok(GlobToken::Class { ranges, is_negated })
-}
-
-fn parse_range_endpoint(chars: &mut Peekable<Chars<'_>>) -> Result<char, PatternError> {
-    match chars.next().ok_or(PatternError::UnclosedBracket)? {
-        '-' | ']' => Err(PatternError::InvalidClass),
-        '\\' => chars.next().ok_or(PatternError::UnclosedBracket),
-        ch => Ok(ch),
-    }
-}
-
-/// Whether a parsed glob matches a name.
-fn glob_matches(mut pattern: &[GlobToken], mut name: &[char]) -> bool {
-    // Backtracking state: the pattern after the last `*`, and the input it has not consumed. Only the last
-    // `*` is ever retried.
-    let mut star = None;
-    loop {
-        if let Some((GlobToken::Star, rest)) = pattern.split_first() {
-            star = Some((rest, name));
-            pattern = rest;
-            continue;
-        }
-        let Some((ch, after)) = name.split_first() else {
-            return pattern.is_empty();
-        };
-        if let Some((_, rest)) = pattern.split_first().filter(|(token, _)| token.matches(*ch)) {
-            (pattern, name) = (rest, after);
-            continue;
-        }
-        let Some((rest, taken)) = star else {
-            return false;
-        };
-        (pattern, name) = (rest, &taken[1..]);
-        star = Some((pattern, name));
-    }
-}
-
-/// Whether a glob matches a name. An invalid pattern matches nothing.
-pub fn name_matches(pattern: &str, name: &str) -> bool {
-    let name: Vec<char> = name.chars().collect();
-    parse_glob(pattern).is_ok_and(|pattern| glob_matches(&pattern, &name))
-}
-
 /// Whether `text` contains glob metacharacters.
 #[must_use]
 pub fn is_pattern(text: &str) -> bool {
@@ -137,17 +35,15 @@ pub fn is_pattern(text: &str) -> bool {
 }
 
 /// Matches a path against a glob, component by component. `**` matches any number of components.
-fn path_matches(pattern: &[Vec<GlobToken>], path: &[Vec<char>]) -> bool {
+fn path_matches(pattern: &[Glob], path: &[&str]) -> bool {
     match (pattern.split_first(), path.split_first()) {
         (None, None) => true,
         // `logs/**` matches the directory's contents, not the directory itself.
-        (Some((first, [])), _) if *first == [GlobToken::Star, GlobToken::Star] => !path.is_empty(),
-        (Some((first, rest)), _) if *first == [GlobToken::Star, GlobToken::Star] => {
-            // A trailing `**` must match at least one component.
-            let min_components = usize::from(rest.is_empty());
-            (min_components..=path.len()).any(|taken| path_matches(rest, &path[taken..]))
+        (Some((first, [])), _) if first.is_double_star() => !path.is_empty(),
+        (Some((first, rest)), _) if first.is_double_star() => {
+            (0..=path.len()).any(|taken| path_matches(rest, &path[taken..]))
         }
-        (Some((first, rest)), Some((name, below))) => glob_matches(first, name) && path_matches(rest, below),
+        (Some((first, rest)), Some((name, below))) => first.matches(name) && path_matches(rest, below),
         (None, Some(_)) | (Some(_), None) => false,
     }
 }
@@ -156,16 +52,15 @@ fn path_matches(pattern: &[Vec<GlobToken>], path: &[Vec<char>]) -> bool {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct IgnoreRules {
     /// Rules in file order; the last match wins. `false` marks a negated (`!`) rule.
-    patterns: Vec<(bool, Vec<Vec<GlobToken>>)>,
+    patterns: Vec<(bool, Vec<Glob>)>,
 }
 
 impl IgnoreRules {
-    /// Parses a `.dockerignore` file. A BOM and CRLF line endings are accepted.
+    /// Parses a `.dockerignore` file.
     ///
     /// # Errors
     /// On the first invalid pattern.
     pub fn parse(text: &str) -> Result<Self, IgnoreError> {
-        let text = text.strip_prefix('\u{feff}').unwrap_or(text);
         let lines = (1..).zip(text.lines());
         let lines = lines.filter(|(_, line)| !line.starts_with('#') && !line.trim().is_empty());
         let patterns = lines.map(|(number, line)| {
@@ -190,7 +85,7 @@ impl IgnoreRules {
     /// Whether a path, relative to the build context and without a leading slash, is excluded.
     #[must_use]
     pub fn excludes(&self, path: &str) -> bool {
-        let path: Vec<Vec<char>> = path.split('/').map(|name| name.chars().collect()).collect();
+        let path = Vec::from_iter(path.split('/'));
         let mut excluded = false;
         for (is_exclusion, pattern) in &self.patterns {
             // A rule that matches a directory also applies to its contents.
@@ -203,7 +98,7 @@ impl IgnoreRules {
 }
 
 /// Parses a line into an exclude flag and one glob per path component.
-fn parse_rule(line: &str) -> Result<(bool, Vec<Vec<GlobToken>>), PatternError> {
+fn parse_rule(line: &str) -> Result<(bool, Vec<Glob>), PatternError> {
     let (is_exclusion, path) = match line.strip_prefix('!') {
         Some(path) => (false, path.trim_start()),
         None => (true, line),
@@ -211,10 +106,12 @@ fn parse_rule(line: &str) -> Result<(bool, Vec<Vec<GlobToken>>), PatternError> {
     if path.is_empty() {
         return Err(PatternError::EmptyNegation);
     }
-    let tokens = parse_glob(&normalized_components(path).join("/"))?;
-    let parts = tokens.split(|token| *token == GlobToken::Literal('/'));
-    let parts = parts.map(<[GlobToken]>::to_vec).filter(|part| !part.is_empty());
-    Ok((is_exclusion, parts.collect()))
+    if path.contains('\0') {
+        return Err(PatternError::ZeroByte);
+    }
+
+    let glob = Glob::parse(&normalized_components(path).join("/"))?;
+    Ok((is_exclusion, glob.components()))
 }
 
 /// Splits a path into components, resolving `.` and `..`.
@@ -235,34 +132,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn globs_match_names() {
-        for (pattern, name, expected) in [
-            ("*.txt", "a.txt", true),
-            ("*.txt", "a.txt.gz", false),
-            ("a?c", "abc", true),
-            ("a?c", "ac", false),
-            ("[a-c]x[^0-9]", "bxy", true),
-            ("[a-c]x[^0-9]", "bx1", false),
-            ("\\*", "*", true),
-            ("\\*", "a", false),
-            ("[a", "[a", false),
-            ("[!a]", "!", true),
-            ("[!a]", "b", false),
-            ("[\\]\\-]", "-", true),
-            ("[^a-]", "b", false),
-            ("ä*", "äö", true),
-            ("*a*b", "xaabxb", true),
-            ("*a*b", "xaabx", false),
-            (&"a*".repeat(40), &"a".repeat(200), true),
-            (&("a*".repeat(40) + "b"), &"a".repeat(200), false),
-        ] {
-            assert_eq!(name_matches(pattern, name), expected, "{pattern} {name}");
-        }
-    }
-
-    #[test]
     fn dockerignore_excludes_matching_paths() {
-        let text = "\u{feff}# a comment\r\n/node_modules\r\n**/*.log\r\n!keep.log\r\nsrc/**\r\n!src/main\r\n\r\n./out/../tmp/\r\n";
+        let text =
+            "# a comment\r\n/node_modules\r\n**/*.log\r\n!keep.log\r\nsrc/**\r\n!src/main\r\n\r\n./out/../tmp/\r\n";
         let ignored = IgnoreRules::parse(text).unwrap();
         assert!(ignored.has_negations());
         for (path, expected) in [
@@ -287,21 +159,23 @@ mod tests {
 
     #[test]
     fn invalid_dockerignore_pattern_is_rejected() {
-        use PatternError::{EmptyNegation, InvalidClass, TrailingBackslash, UnclosedBracket};
+        use GlobError::{InvalidClass, TrailingBackslash, UnclosedBracket};
+        use PatternError::{EmptyNegation, ZeroByte};
         for (line, reason) in [
-            ("[secret.txt", UnclosedBracket),
-            ("keys/[a-z", UnclosedBracket),
-            ("keys/[a-", UnclosedBracket),
-            ("keys/[]", InvalidClass),
-            ("keys/[^]", InvalidClass),
-            ("keys/[a-]x", InvalidClass),
-            ("keys/[-a]x", InvalidClass),
-            ("!keys/[", UnclosedBracket),
-            ("secret.txt\\", TrailingBackslash),
+            ("[secret.txt", UnclosedBracket.into()),
+            ("keys/[a-z", UnclosedBracket.into()),
+            ("keys/[a-", UnclosedBracket.into()),
+            ("keys/[]", InvalidClass.into()),
+            ("keys/[^]", InvalidClass.into()),
+            ("keys/[a-]x", InvalidClass.into()),
+            ("keys/[-a]x", InvalidClass.into()),
+            ("!keys/[", UnclosedBracket.into()),
+            ("secret.txt\\", TrailingBackslash.into()),
             ("!", EmptyNegation),
             ("! ", EmptyNegation),
+            ("a\0b\0", ZeroByte),
         ] {
-            let error = IgnoreRules::parse(&format!("\u{feff}# keys\r\n\r\n  {line}\r\n*.log\r\n")).unwrap_err();
+            let error = IgnoreRules::parse(&format!("# keys\r\n\r\n  {line}\r\n*.log\r\n")).unwrap_err();
             assert_eq!((error.line, error.reason), (3, reason), "{error}");
         }
         let error = IgnoreRules::parse("[secret.txt").unwrap_err();

@@ -4,10 +4,11 @@
 //! The keys are the flag names, all at the top level: `listen-client = ["127.0.0.1:2379"]`.
 
 use std::ffi::OsString;
+use std::fs::File;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
-use berth_wire::typed::unmarked;
+use berth_wire::text;
 use clap::parser::ValueSource;
 use clap::{Arg, ArgAction, ArgMatches, Command, CommandFactory, FromArgMatches};
 use toml::de::{DeTable, DeValue};
@@ -17,6 +18,9 @@ use crate::args::{self, Cli};
 
 /// Maximum config file size; a file that sets every flag is far smaller.
 pub(crate) const MAX_FILE_BYTES: u64 = 1 << 20;
+
+/// Far more than a request can carry of variables, labels or a seccomp profile. A longer file is refused.
+const MAX_TEXT_FILE_BYTES: u64 = 64 << 20;
 
 /// Flags that are not allowed in a config file.
 const COMMAND_LINE_ONLY_FLAGS: [&str; 3] = ["config", "help", "version"];
@@ -168,18 +172,13 @@ pub(crate) fn docker_directory() -> Option<PathBuf> {
 
 /// Reads a config file, enforcing the size limit.
 pub(crate) fn read(file: &Path) -> Result<String, String> {
-    let with_path = |error: std::io::Error| format!("{}: {error}", file.display());
-    let length = std::fs::metadata(file).map_err(with_path)?.len();
-    if length > MAX_FILE_BYTES {
-        return Err(format!("{}: config file exceeds the size limit", file.display()));
-    }
-    read_text_file(file).map_err(with_path)
+    let text = File::open(file).and_then(|opened| text::read(opened, MAX_FILE_BYTES));
+    text.map_err(|error| format!("{}: {error}", file.display()))
 }
 
-/// Reads a user-edited UTF-8 file, handling a byte order mark.
+/// Reads any other text file of the user. The error lacks the file's name.
 pub(crate) fn read_text_file(file: &Path) -> std::io::Result<String> {
-    let bytes = unmarked(std::fs::read(file)?);
-    String::from_utf8(bytes).map_err(|_| std::io::Error::other("it is not valid UTF-8"))
+    text::read(File::open(file)?, MAX_TEXT_FILE_BYTES)
 }
 
 /// Makes a config file value the default of its flag. clap needs a `'static` string; leaking is fine because

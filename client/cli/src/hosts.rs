@@ -11,7 +11,6 @@ mod machine;
 mod quorum;
 mod recover;
 
-use std::io::Read as _;
 use std::time::Duration;
 
 use berth_sdk::{EngineClient, SdkError};
@@ -93,7 +92,8 @@ fn membership_client(global: &GlobalFlags) -> Result<EngineClient, Failure> {
 async fn join(global: &GlobalFlags, args: JoinArgs) -> Outcome {
     let engine = membership_client(global)?;
     let join_token = if args.token == ["-"] {
-        std::io::read_to_string(std::io::stdin().take(MAX_TOKEN_BYTES))?
+        let token = berth_wire::text::read(std::io::stdin(), MAX_TOKEN_BYTES);
+        token.map_err(|error| Failure::usage(format!("standard input: {error}")))?
     } else {
         // Concatenate the arguments, because copying and pasting may have inserted whitespace into the join token.
         args.token.concat()

@@ -35,7 +35,7 @@ pub(crate) fn parse(
 ) -> Result<()> {
     let mut lines = DotenvParser {
         file,
-        rest: text.trim_start_matches('\u{feff}'),
+        rest: text,
         line: 1,
         variables,
         warnings,
@@ -265,7 +265,7 @@ mod tests {
         for (text, expected) in [
             ("", ""),
             ("A=1\n# no\n\n B = 2 \n", "A=1|B=2"),
-            ("\u{feff}A=1\r\nB=2\r\n", "A=1|B=2"),
+            ("A=1\r\nB=2\r\n", "A=1|B=2"),
             ("export A=1\nexported=2\nOUT\nNONE", "A=1|OUT=o|exported=2"),
             ("A=x # why\nB=x#y\nC=#ff8800\nD=", "A=x|B=x#y|C=#ff8800|D="),
             ("A=x\t# y\nB= # z", "A=x\t# y|B=# z"),

@@ -224,7 +224,7 @@ impl<'a> Loader<'a> {
     /// Parses only the `name` of a file with invalid YAML. In flow style it has no line of its own.
     fn parse_name(&self, file: &Path) -> Option<Vec<Node>> {
         let text = self.environment.read(file).ok()?;
-        let is_key = |line: &str, key: &str| line.trim_start_matches(['"', '\'', '\u{feff}']).starts_with(key);
+        let is_key = |line: &str, key: &str| line.trim_start_matches(['"', '\'']).starts_with(key);
         text.lines().find(|line| is_key(line, "services"))?;
         let lines = text.lines().filter(|line| is_key(line, "name")).chain(["services: {}"]);
         let text = Vec::from_iter(lines).join("\n");

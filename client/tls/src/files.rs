@@ -4,7 +4,7 @@ use std::fs::File;
 use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
 
-use berth_wire::typed::{missing_key, unmarked};
+use berth_wire::text;
 use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, CertificateRevocationListDer, PrivateKeyDer};
 
@@ -110,7 +110,7 @@ impl Pem {
                 limit: MAX_FILE_BYTES,
             });
         }
-        Ok(Pem::from_bytes(path, unmarked(bytes)))
+        Ok(Pem::from_bytes(path, bytes))
     }
 
     /// Wraps file contents that another process has read.
@@ -163,7 +163,8 @@ impl Pem {
     /// # Errors
     /// If the file contains no key, or an encrypted one.
     pub fn key(&self) -> Result<PrivateKeyDer<'static>, FileError> {
-        PrivateKeyDer::from_pem_slice(&self.bytes).map_err(|_| self.missing_item_error(missing_key(&self.bytes)))
+        let pem = text::decode_lossy(&self.bytes);
+        PrivateKeyDer::from_pem_slice(pem.as_bytes()).map_err(|_| self.missing_item_error(missing_key(&pem)))
     }
 
     /// The CRLs in the file: any number in PEM, or a single one in DER as etcd expects.
@@ -180,8 +181,57 @@ impl Pem {
     }
 
     fn parse_all_items<T: PemObject>(&self, what: &'static str) -> Result<Vec<T>, FileError> {
-        let found: Result<Vec<T>, _> = T::pem_slice_iter(&self.bytes).collect();
+        let found: Result<Vec<T>, _> = T::pem_slice_iter(text::decode_lossy(&self.bytes).as_bytes()).collect();
         let found = found.ok().filter(|found| !found.is_empty());
         found.ok_or_else(|| self.missing_item_error(what))
+    }
+}
+
+/// Describes what is missing from a PEM file without a usable private key, pointing out an encrypted key.
+fn missing_key(pem: &str) -> &'static str {
+    if pem.contains("BEGIN ENCRYPTED PRIVATE KEY") || pem.contains("Proc-Type: 4,ENCRYPTED") {
+        "private key without a password (this one is encrypted: openssl pkey decrypts it)"
+    } else {
+        "private key"
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn item(label: &str) -> String {
+        format!("-----BEGIN {label}-----\r\nAQID\r\n-----END {label}-----\r\n")
+    }
+
+    fn pem(bytes: impl Into<Vec<u8>>) -> Pem {
+        Pem::from_bytes(Path::new("f"), bytes.into())
+    }
+
+    #[test]
+    fn a_bundle_is_read_whole_however_its_parts_were_saved() {
+        let parts = ["CERTIFICATE", "CERTIFICATE", "PRIVATE KEY", "X509 CRL"].map(item);
+        let marked = parts.each_ref().map(|part| format!("\u{feff}{part}")).concat();
+        let utf_16 = Vec::from_iter(marked.encode_utf16().flat_map(u16::to_le_bytes));
+        let latin_1_comment = [b"friendlyName: gr\xfcn\n", parts.concat().as_bytes()].concat();
+
+        for file in [pem(marked), pem(utf_16), pem(latin_1_comment)] {
+            assert_eq!(file.certificates().unwrap().len(), 2);
+            assert_eq!(file.key().unwrap().secret_der(), [1, 2, 3]);
+            assert_eq!(file.revocation_lists().unwrap().len(), 1);
+        }
+    }
+
+    #[test]
+    fn a_list_in_der_keeps_its_bytes() {
+        let der = *b"\x30\r\xff\0";
+        assert_eq!(*pem(der).revocation_lists().unwrap()[0], der);
+    }
+
+    #[test]
+    fn an_encrypted_key_is_reported_as_encrypted() {
+        let error = |label| pem(item(label)).key().unwrap_err().to_string();
+        assert_eq!(error("CERTIFICATE"), "f holds no private key in PEM form");
+        assert!(error("ENCRYPTED PRIVATE KEY").contains("this one is encrypted"));
     }
 }

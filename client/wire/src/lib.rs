@@ -26,6 +26,8 @@ pub mod failure;
 #[doc(hidden)]
 pub mod forecast;
 #[doc(hidden)]
+pub mod glob;
+#[doc(hidden)]
 pub mod grants;
 #[doc(hidden)]
 pub mod history;
@@ -87,8 +89,8 @@ pub mod size;
 pub mod stacks;
 #[doc(hidden)]
 pub mod task_commands;
+pub mod text;
 pub mod transaction;
-pub mod typed;
 #[doc(hidden)]
 pub mod verbatim;
 #[doc(hidden)]

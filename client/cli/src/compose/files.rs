@@ -5,7 +5,7 @@ use std::io::{self, Read};
 use std::path::Path;
 
 use berth_compose::{LoadEnvironment, MAX_FILE_BYTES};
-use berth_wire::typed::unmarked;
+use berth_wire::text;
 
 /// The local file system and this process's environment.
 pub(super) struct LocalEnvironment;
@@ -21,11 +21,6 @@ impl LoadEnvironment for LocalEnvironment {
         } else {
             Box::new(File::open(path)?)
         };
-        let mut bytes = Vec::new();
-        source.take(MAX_FILE_BYTES as u64 + 1).read_to_end(&mut bytes)?;
-        if bytes.len() > MAX_FILE_BYTES {
-            return Err(io::Error::other(format!("it is longer than {MAX_FILE_BYTES} bytes")));
-        }
-        String::from_utf8(unmarked(bytes)).map_err(|_| io::Error::other("it is not valid UTF-8"))
+        text::read(source, MAX_FILE_BYTES as u64)
     }
 }

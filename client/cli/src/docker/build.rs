@@ -10,13 +10,14 @@ use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
 
 use anyhow::Context;
-use berth_archive::{IgnoreRules, LocalSystem, PackMode, decode_text, end_archive, pack_directory, pack_text_file};
+use berth_archive::{IgnoreRules, LocalSystem, PackMode, end_archive, pack_directory, pack_text_file};
 use berth_registry::{Registries, RegistryOptions, encode_map_header};
 use berth_sdk::{BuildOptions, EngineClient, LineStream};
 use berth_wire::build_context::MAX_DOCKERFILE_BYTES;
 use berth_wire::docker::ProgressMessage;
 use berth_wire::maps::CollectMap as _;
 use berth_wire::message::MessageError;
+use berth_wire::text::decode_lossy;
 use serde::Deserialize;
 use serde_json::json;
 use tokio::net::unix::pipe::Receiver;
@@ -205,7 +206,7 @@ fn local_build_context(args: &BuildArgs, inline: Option<String>) -> anyhow::Resu
         Some(file) if file.as_os_str() == "-" => {
             let mut text = Vec::new();
             io::stdin().take(MAX_DOCKERFILE_BYTES as u64).read_to_end(&mut text)?;
-            (Some(decode_text(&text)), EXTERNAL_DOCKERFILE_NAME.to_owned())
+            (Some(decode_lossy(&text)), EXTERNAL_DOCKERFILE_NAME.to_owned())
         }
         Some(file) => {
             let path = fs::canonicalize(file).or_else(|_| fs::canonicalize(root.join(file)));
@@ -213,7 +214,7 @@ fn local_build_context(args: &BuildArgs, inline: Option<String>) -> anyhow::Resu
             match path.strip_prefix(&root) {
                 Ok(relative) => (None, relative.to_string_lossy().into_owned()),
                 Err(_) => (
-                    Some(decode_text(&fs::read(&path)?)),
+                    Some(decode_lossy(&fs::read(&path)?)),
                     EXTERNAL_DOCKERFILE_NAME.to_owned(),
                 ),
             }
@@ -262,7 +263,7 @@ fn excluded_paths(directory: &Path, ignored: &Path, dockerfile: &str) -> anyhow:
         Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
         text => text.with_context(|| ignored.display().to_string())?,
     };
-    let ignored = IgnoreRules::parse(&decode_text(&text)).with_context(|| ignored.display().to_string())?;
+    let ignored = IgnoreRules::parse(&decode_lossy(&text)).with_context(|| ignored.display().to_string())?;
     let mut excluded = Vec::new();
     collect_excluded(directory, "", &ignored, dockerfile, LocalSystem::CURRENT, &mut excluded)?;
     Ok(excluded)
@@ -302,7 +303,7 @@ fn read_build_context(mut reader: Box<dyn Read + Send>, args: &BuildArgs) -> any
     }
     reader.take(MAX_DOCKERFILE_BYTES as u64).read_to_end(&mut first)?;
     Ok((
-        ContextSource::DockerfileOnly(decode_text(&first)),
+        ContextSource::DockerfileOnly(decode_lossy(&first)),
         "Dockerfile".to_owned(),
     ))
 }

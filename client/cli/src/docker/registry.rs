@@ -170,9 +170,7 @@ pub(crate) async fn login(global: &GlobalFlags, args: LoginArgs) -> Outcome {
         }
         None => {
             prompt("Username: ")?;
-            let mut line = String::new();
-            std::io::stdin().read_line(&mut line)?;
-            line.trim().to_owned()
+            password::read_line()?.trim().to_owned()
         }
     };
     if username.is_empty() {
@@ -184,9 +182,7 @@ pub(crate) async fn login(global: &GlobalFlags, args: LoginArgs) -> Outcome {
             print_diagnostic("others may see a password on the command line; --password-stdin hides it");
             password
         }
-        None if args.password_stdin => std::io::read_to_string(std::io::stdin())?
-            .trim_end_matches(['\r', '\n'])
-            .to_owned(),
+        None if args.password_stdin => password::read_to_end()?,
         None => password::prompt("Password: ", prompt)?,
     };
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fs::{self, File, OpenOptions};
-use std::io::{self, Read as _, Write as _};
+use std::io::{self, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
 
@@ -13,6 +13,7 @@ use berth_wire::backups::repository::{Access, FILE_VARIABLES};
 use berth_wire::backups::{SettingChange, SettingOutcome};
 use berth_wire::message;
 use berth_wire::message::{Advised, MessageError};
+use berth_wire::text;
 use serde_json::json;
 
 use crate::args::{BackupSettingFlags, Output};
@@ -21,7 +22,7 @@ use crate::exit::{Failure, INTERRUPTED, new_route_failure};
 use crate::remedies;
 use crate::terminal::{eprint_message, laid_out, print_line};
 
-/// No more of a file is read. That is already more than [`Access::validate`] accepts.
+/// What [`Access::validate`] accepts, in UTF-16. A longer file is refused.
 const MAX_FILE_BYTES: u64 = 128 << 10;
 
 /// Applies the `--backup-…` flags, if any are given. With `--backup-to`, a missing key file is created.
@@ -130,7 +131,8 @@ fn create_key(path: &Path) -> io::Result<()> {
 
 /// Reads the file as restic's `--password-file` does.
 fn read_key(path: &Path) -> Result<String, Failure> {
-    let key = read(path)?.trim().to_owned();
+    let key = File::open(path).and_then(|file| text::read_password(file, MAX_FILE_BYTES));
+    let key = key.map_err(|error| file_failure(path, &error))?.trim().to_owned();
     if key.is_empty() {
         return Err(file_failure(path, &"the key file is empty"));
     }
@@ -181,9 +183,8 @@ fn parse_value(text: &str) -> Option<&str> {
 }
 
 fn read(path: &Path) -> Result<String, Failure> {
-    let text = File::open(path).and_then(|file| io::read_to_string(file.take(MAX_FILE_BYTES)));
-    let text = text.map_err(|error| file_failure(path, &error))?;
-    Ok(text.trim_start_matches('\u{feff}').to_owned())
+    let text = File::open(path).and_then(|file| text::read(file, MAX_FILE_BYTES));
+    text.map_err(|error| file_failure(path, &error))
 }
 
 fn file_failure(path: &Path, cause: &dyn std::fmt::Display) -> Failure {
@@ -193,6 +194,23 @@ fn file_failure(path: &Path, cause: &dyn std::fmt::Display) -> Failure {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// Any other result would lock a user out of a repository that was made with the file.
+    #[test]
+    fn a_key_file_gives_the_password_that_restic_reads() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        for (saved, expected) in [
+            (&b"key"[..], "key"),
+            (b" key\r\n\r\n", "key"),
+            (b"\xef\xbb\xbfkey\r\n", "key"),
+            (b"\xff\xfek\0e\0y\0\r\0\n\0", "key"),
+            (b"one\r\ntwo\r\n", "one\r\ntwo"),
+            (b"one\rtwo", "one\rtwo"),
+        ] {
+            fs::write(&file, saved).unwrap();
+            assert_eq!(read_key(file.path()).ok().as_deref(), Some(expected), "{saved:?}");
+        }
+    }
 
     #[test]
     fn values_are_taken_literally() {

@@ -1,11 +1,11 @@
 //! `berth cluster set --acme-…` and `--https-trust`. The cluster validates the values.
 
 use std::fs::File;
-use std::io::{self, Read as _};
 
 use berth_sdk::EngineClient;
 use berth_wire::https::HttpsSettingRequest;
 use berth_wire::message::printable;
+use berth_wire::text;
 
 use crate::args::HttpsSettingFlags;
 use crate::documents;
@@ -13,7 +13,7 @@ use crate::exit::{FAILED, Failure, new_route_failure};
 use crate::https;
 use crate::terminal::eprint_message;
 
-/// More than the cluster accepts. A longer file is cut here, and then refused with the cluster's limit.
+/// More than the cluster accepts. A longer file is refused.
 const MAX_FILE_BYTES: u64 = 1 << 20;
 
 /// Reads the flags and their file, which is on this machine.
@@ -34,7 +34,7 @@ fn read_certificates(path: &str) -> Result<String, Failure> {
     if path.is_empty() {
         return Ok(String::new());
     }
-    let error = match File::open(path).and_then(|file| io::read_to_string(file.take(MAX_FILE_BYTES))) {
+    let error = match File::open(path).and_then(|file| text::read(file, MAX_FILE_BYTES)) {
         // The cluster would silently return to the default.
         Ok(text) if text.trim().is_empty() => anyhow::anyhow!("the file is empty"),
         Ok(text) => return Ok(text),

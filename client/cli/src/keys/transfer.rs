@@ -19,7 +19,7 @@ use berth_sdk::{Failures, KeysCall, SdkError};
 use berth_wire::etcd::Node;
 use berth_wire::message;
 use berth_wire::message::Remedy;
-use berth_wire::typed::unmarked;
+use berth_wire::text;
 use indicatif::{ProgressBar, ProgressStyle};
 use serde::{Deserialize, Serialize};
 use tokio::task::JoinSet;
@@ -284,17 +284,7 @@ fn open_input(path: &Path) -> Result<Box<dyn BufRead>, Failure> {
     } else {
         Box::new(File::open(path).map_err(|error| file_error(path, error))?)
     };
-    let mut input = BufReader::new(input);
-    let first_bytes = input.fill_buf().map_err(|error| file_error(path, error))?;
-    let input: Box<dyn BufRead> = if first_bytes.starts_with(&[0xff, 0xfe]) || first_bytes.starts_with(&[0xfe, 0xff]) {
-        // UTF-16 input must be decoded before it can be split into lines.
-        let mut all = Vec::new();
-        input.read_to_end(&mut all).map_err(|error| file_error(path, error))?;
-        Box::new(io::Cursor::new(unmarked(all)))
-    } else {
-        Box::new(input)
-    };
-    Ok(input)
+    text::stream(Box::new(BufReader::new(input))).map_err(|error| file_error(path, error))
 }
 
 /// Imports v2 keys and prints a summary, even after a failure. Exits with 1 if any line has failed.
@@ -397,8 +387,7 @@ impl KeyImporter<'_> {
             self.bar.set_position(number);
             let line = match text {
                 Ok(text) if text.trim().is_empty() => continue,
-                // Strip a byte order mark, which Windows editors may add.
-                Ok(text) => ExportLine::parse(text.trim_start_matches('\u{feff}'), prefix),
+                Ok(text) => ExportLine::parse(&text, prefix),
                 Err(reason) => Err(reason.to_owned()),
             };
             match line {
@@ -424,7 +413,7 @@ impl KeyImporter<'_> {
                 Remedy::new("berth --endpoints URL export")
             )));
         }
-        let nodes = documents::parse_nodes(&unmarked(text)).map_err(Failure::usage)?;
+        let nodes = documents::parse_nodes(&text).map_err(Failure::usage)?;
         for mut node in nodes {
             self.bar.inc(1);
             // Users delete `ttl` from a saved response to keep a key.

@@ -7,7 +7,6 @@ mod instrument;
 mod jobs;
 mod keys;
 mod migration_hints;
-mod pattern;
 mod reader;
 mod scope;
 mod services;
@@ -261,7 +260,7 @@ impl JobState {
     }
 }
 
-/// Reads and parses a template file, normalizing its line endings.
+/// Reads and parses a template file.
 fn load_template(job: &RenderJob, reader: &Arc<StoreReader>, directory: &str) -> Result<ParsedTemplate, String> {
     let RenderJob { file, scope, .. } = job;
     let text = config_file::read(file)?;
@@ -269,8 +268,6 @@ fn load_template(job: &RenderJob, reader: &Arc<StoreReader>, directory: &str) ->
     if text.trim().is_empty() {
         return Err(format!("{}: it is empty", file.display()));
     }
-    // Convert CRLF to LF, because many Unix programs reject config files with CRLF line endings.
-    let text = text.replace("\r\n", "\n");
     let mut functions = FuncMap::new();
     values::register_functions(&mut functions);
     keys::register_functions(&mut functions, reader, scope);

@@ -2,10 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use berth_engine::{BuildRequest, IgnoreRules, decode_text, is_host_platform};
+use berth_engine::{BuildRequest, IgnoreRules, is_host_platform};
 use berth_wire::build_context::NamedContext;
 use berth_wire::docker::{HostConfig, Ulimit};
 use berth_wire::oci::host_architecture;
+use berth_wire::text::decode_lossy;
 
 use berth_grpc::{Code, Status};
 
@@ -207,10 +208,9 @@ fn check_platform(platform: &str) -> Result<(), Status> {
 
 /// Parses a `.dockerignore` into the exclude patterns that clients expect. `name` is the file name, for errors.
 pub(crate) fn parse_dockerignore(name: &str, text: &[u8]) -> Result<Vec<String>, Status> {
-    let text = decode_text(text);
+    let text = decode_lossy(text);
     IgnoreRules::parse(&text).map_err(|error| Status::new(Code::InvalidArgument, format!("{name}: {error}")))?;
-    let lines = text.trim_start_matches('\u{feff}').lines();
-    let lines = lines.filter(|line| !line.starts_with('#'));
+    let lines = text.lines().filter(|line| !line.starts_with('#'));
     Ok(lines.filter_map(|line| normalize_pattern(line.trim())).collect())
 }
 

@@ -7,10 +7,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::OnceLock;
 use std::time::Duration;
 
-use berth_engine::{
-    BuildRequest, BuildRequirements, Credentials, Reference, RemoveImageOptions, decode_text, login_key,
-};
+use berth_engine::{BuildRequest, BuildRequirements, Credentials, Reference, RemoveImageOptions, login_key};
 use berth_wire::build_context::NAMED_CONTEXTS_DIR;
+use berth_wire::text::decode_lossy;
 use tokio::sync::{mpsc, watch};
 use tokio::time::timeout;
 
@@ -332,7 +331,7 @@ impl Job {
         step.finish(loaded.as_ref().err().map(Status::message)).await;
 
         let (text, ignored) = loaded?;
-        request.text = Some(decode_text(&text));
+        request.text = Some(decode_lossy(&text));
         Ok(ignored)
     }
 }

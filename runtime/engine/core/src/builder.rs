@@ -30,9 +30,9 @@ use std::path::{Path, PathBuf};
 use berth_exec::RootfsMount;
 use berth_images::{
     BuildTempDir, Dockerfile, ExtractOptions, IgnoreRules, Image, ImageStore, Instruction, Keyword, PendingImage,
-    decode_text,
 };
 use berth_wire::build_context::{MAX_DOCKERFILE_BYTES, NamedContext};
+use berth_wire::text::decode_lossy;
 use tokio::sync::mpsc;
 
 use crate::model::build::{BuildFailure, BuildRequest, SharedImage, StageBase, Stages};
@@ -229,7 +229,7 @@ fn read_dockerfile(files: &Path, name: &str) -> Result<Dockerfile, Failure> {
     for name in [specific.as_str(), ".dockerignore"] {
         let path = Path::new("/").join(name.trim_start_matches('/'));
         if let Some(bytes) = root.read_if_exists(&path, MAX_IGNORE_FILE_BYTES)? {
-            let ignored = IgnoreRules::parse(&decode_text(&bytes));
+            let ignored = IgnoreRules::parse(&decode_lossy(&bytes));
             let ignored = ignored.map_err(|error| BuildFailure::Ignore(name.to_owned(), error))?;
             remove_ignored(files, "", &ignored)?;
             break;

@@ -14,8 +14,8 @@ mod service;
 pub use berth_exec::RelaySocket;
 pub use berth_images::{
     BuildCacheEntry, DiffEntry, DiffKind, IgnoreRules, Image, ImageError, ImageErrorKind, ImageHistoryEntry,
-    LoadedImage, PreparedSave, PruneLimits, Reference, RemoveImageOptions, RemovedImageItem, decode_text,
-    is_host_platform, parse_platform, path_digest, path_state,
+    LoadedImage, PreparedSave, PruneLimits, Reference, RemoveImageOptions, RemovedImageItem, is_host_platform,
+    parse_platform, path_digest, path_state,
 };
 pub use berth_plan::{IdMap, IdRange, Protocol, ServicePort, SubidRangeError, find_subid_range};
 pub use berth_registry::{

@@ -147,34 +147,6 @@ pub(crate) fn name_matches(pattern: &str, name: &str) -> bool {
     Pattern::parse(pattern).is_some_and(|pattern| pattern.matches(name) || pattern.matches(&format!("/{name}")))
 }
 
-/// Matches a shell pattern of `*`, `?` and plain characters; a star does not cross a slash.
-pub(crate) fn glob_matches(pattern: &str, text: &str) -> bool {
-    glob_matches_bytes(pattern.as_bytes(), text.as_bytes())
-}
-
-fn glob_matches_bytes(pattern: &[u8], text: &[u8]) -> bool {
-    // Backtrack only to the last star, which keeps the worst case quadratic.
-    let (mut at, mut read, mut star) = (0, 0, None);
-    while read < text.len() {
-        match pattern.get(at) {
-            Some(b'*') => {
-                star = Some((at, read));
-                at += 1;
-            }
-            Some(b'?') if text[read] != b'/' => (at, read) = (at + 1, read + 1),
-            Some(byte) if *byte == text[read] => (at, read) = (at + 1, read + 1),
-            _ => match star {
-                Some((back, from)) if text[from] != b'/' => {
-                    star = Some((back, from + 1));
-                    (at, read) = (back + 1, from + 1);
-                }
-                _ => return false,
-            },
-        }
-    }
-    pattern[at..].iter().all(|byte| *byte == b'*')
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -203,18 +175,12 @@ mod tests {
     }
 
     #[test]
-    fn matches_names_by_regex_and_glob() {
+    fn matches_names_by_regex() {
         for pattern in ["web", "^web$", "^/web$", "w", "^w", "b$", "/web"] {
             assert!(name_matches(pattern, "web"), "{pattern}");
         }
         for pattern in ["^eb", "we$", "x"] {
             assert!(!name_matches(pattern, "web"), "{pattern}");
         }
-        assert!(glob_matches("app:*", "app:latest"));
-        assert!(glob_matches("a?p*", "app"));
-        assert!(glob_matches("*/app", "berth/app"));
-        assert!(!glob_matches("*", "berth/app"));
-        assert!(!glob_matches("app", "apple"));
-        assert!(glob_matches("*a*b*", "xaybz"));
     }
 }

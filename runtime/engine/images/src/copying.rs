@@ -6,7 +6,8 @@ use std::io::{self, Read, Write};
 use std::os::fd::OwnedFd;
 use std::os::unix::ffi::OsStrExt;
 
-use berth_archive::{IgnoreRules, PackMode, digest, end_archive, name_matches, pack_file, pack_filtered};
+use berth_archive::{IgnoreRules, PackMode, digest, end_archive, pack_file, pack_filtered};
+use berth_wire::glob;
 use rustix::fs::{Dir, Mode, OFlags};
 
 use crate::compression::decompress;
@@ -148,7 +149,7 @@ pub fn matching_names(directory: &OwnedFd, pattern: &str) -> io::Result<Vec<OsSt
     let mut names = Vec::new();
     for entry in Dir::read_from(directory)? {
         let name = OsStr::from_bytes(entry?.file_name().to_bytes()).to_owned();
-        if name != "." && name != ".." && name_matches(pattern, &name.to_string_lossy()) {
+        if name != "." && name != ".." && glob::matches_path(pattern, &name.to_string_lossy()) {
             names.push(name);
         }
     }

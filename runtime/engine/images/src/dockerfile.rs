@@ -9,7 +9,7 @@ mod lines;
 use std::fmt;
 use std::str::FromStr;
 
-use berth_archive::decode_text;
+use berth_wire::text::decode_lossy;
 
 use crate::changes::shell_split;
 
@@ -200,12 +200,11 @@ fn arguments_error(keyword: Keyword, text: &str, escape: char) -> Option<&'stati
 }
 
 impl Dockerfile {
-    /// Parses a Dockerfile. A BOM and CRLF line endings are accepted.
+    /// Parses a Dockerfile.
     ///
     /// # Errors
     /// On a syntax error, with its line number.
     pub fn parse(text: &str) -> Result<Self, DockerfileError> {
-        let text = text.strip_prefix('\u{feff}').unwrap_or(text);
         let directives = parse_directives(text)?;
         let mut lines = Lines::new(text, directives.escape);
         let mut instructions = Vec::new();
@@ -230,7 +229,7 @@ impl Dockerfile {
     /// # Errors
     /// On a syntax or encoding error, with its line number.
     pub fn parse_bytes(bytes: &[u8]) -> Result<Self, DockerfileError> {
-        let dockerfile = Self::parse(&decode_text(bytes))?;
+        let dockerfile = Self::parse(&decode_lossy(bytes))?;
         let undecodable = dockerfile.instructions.iter().find(|instruction| {
             let is_undecodable = |text: &str| text.contains(char::REPLACEMENT_CHARACTER);
             let mut heredocs = instruction.heredocs.iter();

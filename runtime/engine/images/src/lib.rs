@@ -30,8 +30,8 @@ mod unpack;
 
 pub use berth_archive::digest::{Writer as DigestWriter, sha256 as digest_of};
 pub use berth_archive::{
-    IdMapping, IgnoreError, IgnoreRules, PackMode, decode_text, end_archive, erase, is_pattern, pack_directory,
-    pack_file, path_digest, path_state,
+    IdMapping, IgnoreError, IgnoreRules, PackMode, end_archive, erase, is_pattern, pack_directory, pack_file,
+    path_digest, path_state,
 };
 pub use berth_wire::reference::{Reference, ReferenceError};
 pub use builtin::install_with_libraries;

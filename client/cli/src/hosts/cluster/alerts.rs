@@ -59,8 +59,7 @@ fn read_url(argument: &str) -> Result<String, Failure> {
         return Ok(argument.to_owned());
     }
 
-    let mut line = String::new();
-    std::io::stdin().read_line(&mut line)?;
+    let line = crate::password::read_line()?;
     // The cluster would silently unset the URL.
     if line.trim().is_empty() {
         return Err(Failure::usage("standard input has no URL".to_owned()));

@@ -59,11 +59,7 @@ impl From<ResponseOrNode> for Node {
 
 /// Detects from its first bytes whether an import file is a whole JSON document rather than one entry per line.
 pub(super) fn is_whole_json_document(first_bytes: &[u8]) -> bool {
-    // Strip a byte order mark, which Windows editors may add.
-    let text = first_bytes
-        .strip_prefix(b"\xef\xbb\xbf")
-        .unwrap_or(first_bytes)
-        .trim_ascii_start();
+    let text = first_bytes.trim_ascii_start();
     let line = text.split(|byte| *byte == b'\n').next().unwrap_or_default();
     let has = |name: &&[u8]| line.windows(name.len()).any(|part| part == *name);
     match text.first() {

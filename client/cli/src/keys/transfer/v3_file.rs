@@ -44,7 +44,7 @@ struct Trailer {
 
 /// Whether this is the first line of a v3 export.
 pub(super) fn is_header(line: &str) -> bool {
-    berth_wire::json::from_str(line.trim_start_matches('\u{feff}')).is_ok_and(|header: Header| header.keyspace == "v3")
+    berth_wire::json::from_str(line).is_ok_and(|header: Header| header.keyspace == "v3")
 }
 
 /// Exports the keys under the given prefixes, all as of one revision.

@@ -115,7 +115,7 @@ fn list_confd_resources(directory: &Path) -> Result<Vec<PathBuf>, String> {
 /// to end in `.toml`.
 fn is_confd_resource(file: &Path) -> bool {
     let is_toml = file.extension().is_some_and(|end| end == "toml");
-    let text = is_toml.then(|| fs::read_to_string(file).unwrap_or_default());
+    let text = is_toml.then(|| config_file::read(file).unwrap_or_default());
     text.is_some_and(|text| text.lines().any(|line| line.trim_start().starts_with("[template]")))
 }
 

@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use berth_wire::glob;
 use gotmpl::{FuncMap, Value};
 
-use super::pattern::matches;
 use super::reader::{StoreReader, normalize_key};
 use super::scope::{KeyScope, KeyValuePairs};
 use super::values::{Arguments, path_basename, register_function, string_value};
@@ -98,7 +98,7 @@ fn matching_keys(
         .take_while(|part| !part.contains(['*', '?', '[', '\\']));
     let fixed: Vec<&str> = fixed.collect();
     let mut found = read_keys(args, &normalize_key(&fixed.join("/")))?;
-    found.retain(|(key, _)| matches(&pattern, key));
+    found.retain(|(key, _)| glob::matches_path(&pattern, key));
     Ok(found)
 }
 

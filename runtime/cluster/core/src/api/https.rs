@@ -9,6 +9,7 @@ use berth_scheduler::services::parse::ParsedSpec;
 use berth_scheduler::{CommandError, State};
 use berth_wire::https::{CERTIFICATE_LABEL, HttpsSetting, HttpsSettingRequest};
 use berth_wire::ids::ServiceId;
+use berth_wire::text::decode_lossy;
 
 use super::https_reasons::{ReportQuery, add_reasons};
 use super::{ApiResult, InCluster, json_response, parse};
@@ -150,7 +151,7 @@ pub(super) fn check_replacement(state: &State, secret: &Secret, data: &[u8]) -> 
 }
 
 fn read_current_certificate(data: &[u8]) -> Result<CertificateInfo, String> {
-    match berth_https::check_certificate(&String::from_utf8_lossy(data)).map_err(|error| error.to_string())? {
+    match berth_https::check_certificate(&decode_lossy(data)).map_err(|error| error.to_string())? {
         info if info.not_after <= now() => Err("the certificate has expired".to_owned()),
         info if info.not_before > now() + MAX_CLOCK_SKEW => Err("the certificate is not valid yet".to_owned()),
         info => Ok(info),

@@ -9,6 +9,7 @@ use berth_scheduler::State;
 use berth_scheduler::report::https::{OwnCertificate, OwnCertificates};
 use berth_scheduler::services::https::Owner;
 use berth_wire::data::Standing;
+use berth_wire::text::decode_lossy;
 use tokio::time::sleep;
 
 use super::users::UserFiles;
@@ -79,10 +80,7 @@ struct Source<'a> {
 
 impl Source<'_> {
     fn read(&self, data: &[u8]) -> Result<(String, CertificateInfo), String> {
-        let (pem, secret) = (
-            String::from_utf8_lossy(data).into_owned(),
-            self.secret.unwrap_or(SEAL_ID),
-        );
+        let (pem, secret) = (decode_lossy(data), self.secret.unwrap_or(SEAL_ID));
         let info = check_certificate(&pem).map_err(|error| format!("secret {secret}: {error}"))?;
         Ok((pem, info))
     }

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use berth_https::{Table, check_users};
 use berth_scheduler::State;
 use berth_scheduler::services::Secret;
+use berth_wire::text::decode_lossy;
 use serde::{Deserialize, Serialize};
 
 use super::{HttpsAgent, is_being_restored};
@@ -102,7 +103,7 @@ impl HttpsAgent {
         };
         *must_retry |= opened.is_none();
         let data = opened.into_iter().flatten().flatten().next();
-        let text = String::from_utf8_lossy(&data.ok_or("a host cannot decrypt it")?).into_owned();
+        let text = decode_lossy(&data.ok_or("a host cannot decrypt it")?);
 
         check_users(&text).map_err(|error| error.to_string())?;
         Ok(UserFile {

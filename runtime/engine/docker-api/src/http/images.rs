@@ -8,6 +8,7 @@ use berth_engine::{Image, ImageImportOptions, RemoveImageOptions, RemovedImageIt
 use berth_wire::docker::{
     GraphDriver, ImageDeleteItem, ImageHistoryItem, ImageInspect, ImageMetadata, ImageSummary, ProgressMessage, RootFs,
 };
+use berth_wire::glob;
 use berth_wire::reference::normalize_with_tag;
 use http::{Request, Response, StatusCode};
 use tokio::sync::mpsc;
@@ -17,7 +18,7 @@ use super::progress::{EVENT_QUEUE_CAPACITY, status_message, stream_progress};
 use super::{Api, ApiResult, empty_response, json, registry, transfer};
 use crate::documents;
 use crate::error::Failure;
-use crate::filters::{Filters, glob_matches};
+use crate::filters::Filters;
 
 const LIST_FILTERS: [&str; 6] = ["before", "dangling", "label", "reference", "since", "until"];
 
@@ -105,7 +106,7 @@ fn name_matches(pattern: &str, name: &str) -> bool {
         Some((repository, _)) => repository,
         None => name.rsplit_once(':').map_or(name, |(repository, _)| repository),
     };
-    [name, repository].iter().any(|form| glob_matches(pattern, form))
+    [name, repository].iter().any(|form| glob::matches_path(pattern, form))
 }
 
 fn matches_reference(image: &Image, reference: &str) -> bool {

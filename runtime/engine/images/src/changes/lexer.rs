@@ -1,6 +1,6 @@
 //! Shell-style lexer for instruction arguments: quotes, escapes and variable expansion.
 
-use berth_archive::name_matches;
+use berth_wire::glob;
 
 /// Expansion recurses for each nested `${}`, so deeper braces are an error rather than a stack overflow.
 const MAX_BRACE_DEPTH: usize = 100;
@@ -294,7 +294,7 @@ fn strip_pattern<'a>(text: &'a str, pattern: &str, at_front: bool, longest: bool
     }
     let cut = ends.into_iter().find(|end| {
         let part = if at_front { &text[..*end] } else { &text[*end..] };
-        name_matches(pattern, part)
+        glob::matches_text(pattern, part)
     });
     match cut {
         Some(end) if at_front => &text[end..],
@@ -310,7 +310,7 @@ fn replace_pattern(text: &str, pattern: &str, new: &str, replaces_all: bool) -> 
     let mut rest = text;
     while let Some(first) = rest.chars().next() {
         let ends = rest.char_indices().map(|(at, ch)| at + ch.len_utf8());
-        let longest = ends.rev().find(|end| name_matches(pattern, &rest[..*end]));
+        let longest = ends.rev().find(|end| glob::matches_text(pattern, &rest[..*end]));
         match longest {
             Some(end) => {
                 budget.append(&mut output, new)?;

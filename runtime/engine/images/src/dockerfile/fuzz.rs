@@ -7,8 +7,8 @@
 //! - Quoted or escaped text expands to itself, and a variable's value is neither split nor expanded again.
 //! - An applied instruction leaves a normalized working directory, and only valid ports.
 
-use berth_archive::decode_text;
 use berth_wire::docker::ImageConfig;
+use berth_wire::text::decode_lossy;
 
 use super::{Dockerfile, HereDocument, Instruction, Keyword};
 use crate::changes::{apply_instruction, expand_heredoc, expand_variables, shell_split};
@@ -24,14 +24,14 @@ const MAX_RANGE_DIGITS: usize = 4;
 /// # Panics
 /// If one does not hold.
 pub fn check(input: &[u8]) {
-    let text = decode_text(input);
+    let text = decode_lossy(input);
     let parsed = Dockerfile::parse(&text);
     if let Ok(strict) = Dockerfile::parse_bytes(input) {
         assert_eq!(parsed, Ok(strict));
     }
     if !text.contains(['\r', '\u{feff}']) {
         let from_windows = format!("\u{feff}{}", text.replace('\n', "\r\n"));
-        assert_eq!(Dockerfile::parse(&from_windows), parsed);
+        assert_eq!(Dockerfile::parse(&decode_lossy(from_windows.as_bytes())), parsed);
     }
 
     let lines = Vec::from_iter(text.lines());

@@ -19,7 +19,7 @@ fn parse_and_format(text: &str) -> Vec<String> {
 
 #[test]
 fn parses_instructions_with_line_numbers() {
-    let text = "\u{feff}# syntax=docker/dockerfile:1\r\n# a comment\r\nfrom --platform=linux/amd64 a:1 as x\r\n\r\n  \
+    let text = "# syntax=docker/dockerfile:1\r\n# a comment\r\nfrom --platform=linux/amd64 a:1 as x\r\n\r\n  \
                 RUN echo a \\\r\n  # in the middle\r\n\r\n  && echo b\r\nCMD\r\n";
     assert_eq!(
         parse_and_format(text),

@@ -59,8 +59,8 @@ fn derive_keys(file: &Path, backup_id: &str) -> Vec<LessSafeKey> {
             secret.expand(&[b"berth-backup 2"], &CHACHA20_POLY1305).ok()?.into(),
         ))
     };
-    let text = std::fs::read(file).unwrap_or_default();
-    PrivateKeyDer::pem_slice_iter(&text)
+    let text = berth_wire::text::decode_lossy(&std::fs::read(file).unwrap_or_default());
+    PrivateKeyDer::pem_slice_iter(text.as_bytes())
         .map_while(Result::ok)
         .filter_map(derive)
         .collect()
