@@ -834,7 +834,7 @@ paths:
                 trees: {type: object, additionalProperties: {$ref: '#/components/schemas/TreeQuery'}}
       responses:
         '200':
-          description: A host that is down or too old has no paths.
+          description: A host that is down has no paths.
           content:
             application/json:
               schema:

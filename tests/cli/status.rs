@@ -67,7 +67,7 @@ fn since_asks_for_the_timeline() {
                 .ok()
                 .contains("missing: what host b saw")
         );
-        let request = requests.recv_timeout(TIMEOUT).unwrap();
+        let request = requests.try_iter().last().unwrap();
         let (_, rest) = request.split_once("/berth/history?since=").unwrap();
         let since: u64 = rest.trim_end_matches(" HTTP/1.1").parse().unwrap();
         assert!((earliest..=yesterday()).contains(&since), "{request}");
@@ -77,14 +77,14 @@ fn since_asks_for_the_timeline() {
 #[test]
 fn no_error_has_the_exit_code_of_a_serious_problem() {
     let scratch = Scratch::new();
-    let (old, _) = start_engine(404, &json!({"message": "page not found"}));
+    let (docker, _) = start_engine(404, &json!({"message": "page not found"}));
     let (failing, _) = start_engine(500, &json!({"message": "it \u{1b}broke"}));
     let (garbled, _) = start_engine(200, &json!({"problems": 1}));
     let absent = format!("unix://{}", scratch.join("none.sock").display());
     for (url, args, error) in [
-        (&*old, &[][..], "is too old"),
-        (&old, &["--since", "1h"], "is too old"),
-        (&old, &["--since", "soon"], "such as 90m"),
+        (&*docker, &[][..], "is not Berth"),
+        (&docker, &["--since", "1h"], "has no history"),
+        (&docker, &["--since", "soon"], "such as 90m"),
         (&failing, &[], "it \\u{1b}broke"),
         (&garbled, &[], "invalid type"),
         (&absent, &[], "cannot connect"),

@@ -34,6 +34,7 @@ mod names;
 mod network;
 mod nodes;
 mod openapi;
+mod other_releases;
 mod outages;
 mod people;
 mod placement;

@@ -26,7 +26,7 @@ pub(crate) async fn delete<T: DeserializeOwned>(client: &EngineClient, path: &st
     read(client.delete_value(path).await)
 }
 
-/// Like [`post`], but a response of another shape, such as that of an older host, counts as the default.
+/// Like [`post`], but a response of another shape, such as an empty one, counts as the default.
 pub(crate) async fn post_or_default<T: DeserializeOwned + Default>(
     client: &EngineClient,
     path: &str,

@@ -121,11 +121,11 @@ pub fn store_failure(error: SdkError) -> Failure {
     Failure::new(code, error)
 }
 
-/// Maps the error of a route at which only an older daemon, or an engine without a store, responds with 404.
+/// Maps the error of a route at which only an engine without a store, or Docker's daemon, responds with 404.
 pub(crate) fn new_route_failure(failure: impl Into<Failure>) -> Failure {
     let failure = failure.into();
     if failure.engine_status() == Some(404) {
-        let text = "this command needs `berth serve` of this version: upgrade berth on every host, and restart it";
+        let text = "this command needs `berth serve`, with store and engine in one process";
         return Failure::usage(text.to_owned());
     }
     failure

@@ -233,7 +233,6 @@ async fn warn_about_hosts(engine: &EngineClient, hosts: &[HostRow]) {
     }
     warn_if_two_hosts(hosts);
 
-    container_access::warn_about_older_hosts(engine, hosts).await;
     if let Ok(Ok(info)) = timeout(WARNINGS_TIMEOUT, documents::get::<Advised<Info>>(engine, "/info")).await {
         print_notes(&info.swarm.warnings, &info.remedies);
     }

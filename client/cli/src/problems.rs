@@ -21,7 +21,7 @@ const COLUMN_GAP: usize = 3;
 /// Further affected subjects are only counted. The JSON has them all.
 const MAX_AFFECTED_NAMES: usize = 10;
 
-/// `None` if the host is too old to have the list, or does not respond in time.
+/// `None` if the daemon has no such list, or does not respond in time.
 pub(crate) async fn fetch(client: &EngineClient) -> Option<ProblemList> {
     let response = timeout(FETCH_TIMEOUT, documents::get(client, PROBLEMS_PATH)).await;
     response.ok()?.ok()

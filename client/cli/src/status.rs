@@ -17,7 +17,7 @@ use crate::args::{GlobalFlags, Output, StatusArgs};
 use crate::exit::{FAILED, Failure, Outcome, STATUS_UNKNOWN};
 use crate::problems::local_time::LocalClock;
 use crate::terminal::{print, print_line, report_line};
-use crate::{documents, problems, remedies, remote};
+use crate::{documents, problems, remote};
 
 /// A monitor that runs this command must get its exit code, also from a host that hangs.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
@@ -38,7 +38,7 @@ pub(crate) async fn run(global: &GlobalFlags, args: StatusArgs) -> Outcome {
         (format_list(&list, &clock), exit_code(&list))
     };
     match global.output {
-        // The document passes through, so that it keeps the kinds and fields of a later version.
+        // The document passes through, so that it keeps what the text leaves out.
         Output::Json => print_line(&document.to_string())?,
         Output::Text => print(&text)?,
     }
@@ -66,12 +66,9 @@ async fn fetch(global: &GlobalFlags, path: &str) -> Result<Value, Failure> {
 
     response.map_err(|failure| match failure.engine_status() {
         Some(404) if path != PROBLEMS_PATH => Failure::usage(format!(
-            "{endpoint} has no history: it is too old, or an engine without a store"
+            "{endpoint} has no history: it is an engine without a store, or Docker's daemon"
         )),
-        Some(404) => Failure::usage(message!(
-            "{endpoint} is too old for this command: upgrade Berth there, and restart it. Until then, check the hosts: {}",
-            remedies::list_hosts()
-        )),
+        Some(404) => Failure::usage(format!("{endpoint} has no list of problems: it is not Berth")),
         Some(_) | None => failure,
     })
 }
@@ -139,9 +136,7 @@ fn omissions(timeline: &Timeline, clock: &LocalClock) -> Vec<String> {
         ));
     }
     for host in &timeline.missing_hosts {
-        omissions.push(format!(
-            "what host {host} saw: it does not respond, or is too old to have a history"
-        ));
+        omissions.push(format!("what host {host} saw: it does not respond"));
     }
     omissions
 }
@@ -188,7 +183,7 @@ mod tests {
                 "1970-01-01 00:02  host b       warning: lost\\n",
                 "missing: the entries before 1970-01-01 00:01, since there are too many",
                 "missing: what host a saw from 1970-01-01 00:00 to 1970-01-02 00:00: its history is damaged",
-                "missing: what host b\\u{1b} saw: it does not respond, or is too old to have a history",
+                "missing: what host b\\u{1b} saw: it does not respond",
             ]
         );
         let empty = format_timeline(&Timeline::default(), 60, &clock);

@@ -177,7 +177,7 @@ impl Relay {
         }
     }
 
-    /// `None` leaves the request to the store, also if the engine is older or its socket is closed to this user.
+    /// `None` leaves the request to the store, also if the engine refuses it or its socket is closed to this user.
     async fn ask_engine(&self, path: &str) -> Option<Response<Body>> {
         let query = query_of(&[("path", path.strip_prefix("/berth/hosts/")?)]);
         let target = format!("/berth/ui?{query}");

@@ -28,7 +28,7 @@ pub(crate) fn description() -> &'static str {
 /// The built-in attribute in which a host publishes its commit.
 pub const COMMIT_ATTRIBUTE: &str = "berth.commit";
 
-/// A host's version and commit as one word, so that a table keeps its columns. Older hosts publish no commit.
+/// A host's version and commit as one word, so that a table keeps its columns.
 pub(crate) fn of_host(host: &HostDocument) -> String {
     match host.facts.get(COMMIT_ATTRIBUTE) {
         Some(commit) => format!("{}+{commit}", host.version),

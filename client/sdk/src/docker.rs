@@ -301,7 +301,7 @@ impl EngineClient {
     /// [`berth_wire::logs::KeptEntry`].
     ///
     /// # Errors
-    /// If the connection fails or the engine returns an error, which is 404 from an older one.
+    /// If the connection fails or the engine returns an error.
     pub async fn kept_logs(&self, service: &str, filter: &KeptFilter) -> Result<LineStream, SdkError> {
         let (service, query) = (percent_encode_name(service), filter.to_query());
         let call = Call::new(Method::GET, format!("{API_PREFIX}/berth/logs/{service}?{query}"));

@@ -119,7 +119,7 @@ function changes({ plain, service, title }) {
     const scope = title === service ? '' : ', in all projects';
     section.append(el('h4', {}, `Recent service changes${scope}`), el('ul', { class: 'changes' }, lines));
   };
-  // Omit this section if the user lacks permission or the engine is too old.
+  // Omit this section if the user lacks permission or the instance has no document.
   fill().catch(() => section.remove());
   return section;
 }

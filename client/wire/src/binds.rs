@@ -161,7 +161,7 @@ pub struct SurveyedHost {
     pub is_available: bool,
     /// The constraints of the request that exclude it.
     pub unmet: BTreeSet<String>,
-    /// Empty if it does not respond, or its version is too old.
+    /// Empty if it does not respond.
     pub paths: PathStates,
 }
 

@@ -60,8 +60,7 @@ pub struct HostDocument {
     pub labels: BTreeMap<String, String>,
     /// Built-in attributes for placement constraints, such as `architecture`, `kernelversion` and `operatingsystem`.
     pub facts: BTreeMap<String, String>,
-    /// Whether the host can create the containers that the scheduler assigns to it. False for hosts that run
-    /// an older Berth version.
+    /// Whether the host can create the containers that the scheduler assigns to it.
     pub takes_containers: bool,
 }
 
@@ -73,7 +72,7 @@ impl HostDocument {
     }
 }
 
-/// A host's `--prefix`; `None` for an older version.
+/// A host's `--prefix`; `None` if its record has none.
 #[doc(hidden)]
 #[must_use]
 pub fn host_prefix(host: &HostDocument) -> Option<&str> {
@@ -297,7 +296,7 @@ pub struct CrashLoop {
     pub run_secs: u64,
 }
 
-/// A [`HostRow`] with the fields that older versions do not report.
+/// A [`HostRow`] with the further fields that `berth hosts` shows.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct HostDetails {

@@ -40,8 +40,8 @@ pub enum Standing {
 pub struct Evidence {
     /// Whether the source is missing, or has no files.
     pub is_empty: bool,
-    /// The mount point of the disk that it waits for, according to a survey of its host. A host of 0.3.0 reports one
-    /// whenever nothing is mounted there, so it counts only for an empty source.
+    /// The mount point of the disk that it waits for, according to a survey of its host. It counts only for an empty
+    /// source.
     pub unmounted: Option<String>,
     /// Where that disk's files are, if another one has taken its place.
     pub files_at: Option<String>,

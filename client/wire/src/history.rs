@@ -30,7 +30,7 @@ pub enum EntryKind {
     OutOfMemory,
     /// A host's HTTPS proxy has failed requests.
     ProxyErrors,
-    /// A kind that a later version has added.
+    /// Any other kind.
     #[serde(other)]
     Unknown,
 }

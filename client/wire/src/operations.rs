@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::cluster::MoveRow;
 
-/// The response to a join, a leave or the removal of a host. Older hosts send none.
+/// The response to a join, a leave or the removal of a host.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
 pub struct MembershipNotes {
@@ -52,7 +52,7 @@ pub struct ContainerAccess {
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(untagged)]
 pub enum RebalancePlan {
-    /// Without `?skipped=1`, and from older hosts.
+    /// Without `?skipped=1`.
     Moves(Vec<MoveRow>),
     /// With it.
     Explained {

@@ -45,7 +45,7 @@ pub struct NumberRequest {
 /// The response to a [`NumberRequest`].
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct TakenNumber {
-    /// `None` if the command has to go without a number, as while a host is too old.
+    /// `None` for the `down` of a project that has neither services nor a deploy under way.
     pub ticket: Option<Ticket>,
 }
 

@@ -56,7 +56,7 @@ pub enum ReleaseOutcome {
     Failed,
     /// It did not fail itself, but another deploy had failed or was under way.
     Partial,
-    /// It is what a deploy found, after changes by hand or by an older version.
+    /// It is what a deploy found, after changes that made no release.
     Found,
 }
 

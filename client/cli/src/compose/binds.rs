@@ -255,13 +255,11 @@ async fn resolve(
 
     let survey = planner.survey(&LocalCheckout::default());
     let mut hosts = ask_hosts(client, state, &survey).await?;
-    // A host that is too old for surveys reports neither its ID nor any path.
+    // Docker's daemon has no surveys, so it reports neither its ID nor any path.
     let lacks_surveys =
         !survey.paths.is_empty() && hosts.iter().all(|host| host.id.is_empty() && host.paths.is_empty());
     if lacks_surveys && args.copy_binds {
-        return Err(Failure::usage(
-            "--copy-binds needs a newer berth on the host".to_owned(),
-        ));
+        return Err(Failure::usage("--copy-binds needs Berth on the host".to_owned()));
     }
 
     let checkout = LocalCheckout::default();
@@ -280,7 +278,7 @@ async fn resolve(
     if lacks_surveys && !is_local {
         let paths = Vec::from_iter(survey.paths.into_keys()).join(", ");
         plan.warnings.push(message!(
-            "nothing is copied without a newer berth on the host. These paths may be empty: {paths}"
+            "nothing is copied without Berth on the host. These paths may be empty: {paths}"
         ));
     }
 

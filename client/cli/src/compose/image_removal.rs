@@ -20,7 +20,7 @@ pub(super) struct StackImages(RemovalRequest);
 
 impl StackImages {
     /// Reads them while the services and releases still name them. `None` if the command removes no images of a whole
-    /// project, or the host is too old for this.
+    /// project, or the engine is in no cluster.
     pub(super) async fn find(context: &ProjectContext, args: &DownArgs) -> Result<Option<Self>, Failure> {
         let Some(which) = args.rmi.as_deref().filter(|_| args.services.is_empty()) else {
             return Ok(None);

@@ -41,7 +41,7 @@ pub(super) async fn run(global: &GlobalFlags, command: AccessCommand) -> Outcome
 fn explain_missing_route(failure: Failure) -> Failure {
     match failure.sdk_error() {
         Some(SdkError::Engine { status: 404, message }) if message.text().contains("page not found") => Failure::usage(
-            "this daemon has no `berth access`: it needs `berth serve` of this version, so upgrade and restart it"
+            "this daemon has no `berth access`: it needs `berth serve`, with store and engine in one process"
                 .to_owned(),
         ),
         _ => failure,
@@ -164,7 +164,7 @@ fn format_expiry(grant: &Grant) -> String {
 }
 
 async fn list(engine: &EngineClient, output: Output) -> Result<(), Failure> {
-    // JSON output keeps the fields that this version does not know.
+    // JSON output keeps the fields that the table leaves out.
     let document: serde_json::Value = documents::get(engine, GRANTS_PATH).await?;
     if output == Output::Json {
         return Ok(print_line(&document.to_string())?);

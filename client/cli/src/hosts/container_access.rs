@@ -1,12 +1,10 @@
 //! `berth access containers`: shows or changes whether containers can use the keys API.
 
 use berth_sdk::EngineClient;
-use berth_wire::cluster::{ACCESS_ATTRIBUTE, HostRow};
 use berth_wire::message::Advised;
 use berth_wire::operations::{ContainerAccess, ContainerAccessChange};
-use tokio::time::timeout;
 
-use super::{WARNINGS_TIMEOUT, print_notes};
+use super::print_notes;
 use crate::args::{ContainerAccessArgs, Output};
 use crate::documents;
 use crate::exit::Failure;
@@ -31,17 +29,4 @@ pub(super) async fn run(engine: &EngineClient, args: &ContainerAccessArgs, outpu
     }
     print_notes(&access.warnings, &access.remedies);
     Ok(())
-}
-
-/// Names the hosts whose containers lack the keys API although it is on.
-pub(super) async fn warn_about_older_hosts(engine: &EngineClient, hosts: &[HostRow]) {
-    if hosts.iter().any(|row| !row.host.supports(ACCESS_ATTRIBUTE))
-        && let Ok(Ok(access)) = timeout(
-            WARNINGS_TIMEOUT,
-            documents::get::<Advised<ContainerAccess>>(engine, PATH),
-        )
-        .await
-    {
-        print_notes(&access.warnings, &access.remedies);
-    }
 }

@@ -395,7 +395,6 @@ impl MoveStatusPrinter {
 /// The moves that would even out the hosts, and why other containers are skipped.
 async fn fetch_rebalance_plan(engine: &EngineClient) -> Result<(Vec<MoveRow>, Vec<Message>), Failure> {
     let response = engine.get_value("/berth/moves?skipped=1").await?;
-    // An older host responds with a list, which `Advised` cannot hold.
     match RebalancePlan::deserialize(&response)? {
         RebalancePlan::Moves(moves) => Ok((moves, Vec::new())),
         RebalancePlan::Explained { moves, skipped } => {

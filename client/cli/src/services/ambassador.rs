@@ -129,7 +129,7 @@ async fn start(store: EtcdClient, settings: &AmbassadorSettings) -> anyhow::Resu
             let target = target_of(wanted, rule);
             let mut route = Route::new(services.clone(), target, address.to_string(), settings.timeouts, slots);
             if let Some(engine) = engine {
-                route = route.through(Tunnel::new(engine, address.port(), print_diagnostic));
+                route = route.through(Tunnel::new(engine, print_diagnostic));
             }
             tracing::info!(service = wanted.name, listen = %address, "ambassador ready");
             ports.push((port, route));

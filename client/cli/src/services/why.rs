@@ -186,7 +186,7 @@ fn meaning<'a>(
     }
 }
 
-/// For a host that is too old for the list of problems, or has no quorum.
+/// For a host that has not sent the list of problems, or has no quorum.
 fn format_failed_deploys(catalog: &Catalog, name: &str) -> String {
     let mut failed = catalog.named(name);
     failed.retain(|service| service.state == berth_wire::cluster::ServiceState::Failed);

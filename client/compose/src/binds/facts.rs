@@ -162,7 +162,7 @@ impl<'a> Decider<'a> {
             let is_same = state_is(&|state| !state.identity.is_empty() && state.identity == local.identity);
 
             let lacks = match state.map(|state| state.kind) {
-                // A host that is down or too old to respond is not trusted with the path of another checkout.
+                // A host that is down or does not respond is not trusted with the path of another checkout.
                 None => !host.id.is_empty() && bind.earlier_source != path,
                 Some(PathKind::EmptyDirectory) => local.kind != PathKind::EmptyDirectory,
                 Some(kind) => kind == PathKind::Missing,

@@ -472,7 +472,7 @@ impl Facts<'_> {
         let has_files = has_content(self.local.kind);
 
         if risks.path != bind.source {
-            // A client of 0.1.0 may have moved the service away from its data.
+            // A deploy that left no record may have moved the service away from its data.
             let doubt = format!("Check which is its data: {} has files too", quoted(&bind.source));
             let is_empty = found.iter().all(Found::is_empty);
             let why = match (is_data, has_files) {

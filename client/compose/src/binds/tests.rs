@@ -21,8 +21,8 @@ struct World {
     tick: i64,
     yaml: String,
     client: String,
-    /// The hosts that are `silent`, `old`, `drained`, `removed` or `rejoined`, and those that are `timeless`
-    /// like 0.2.0.
+    /// The hosts that are `silent`, `old`, `drained`, `removed` or `rejoined`, and those that are `timeless`:
+    /// they report no times of files.
     fates: BTreeMap<String, String>,
     record: BindRecord,
     engine_record: BindRecord,

@@ -7,7 +7,6 @@ use berth_wire::docker::{ContainerInspect, CreateRequest, CreateResponse, HostCo
 use berth_wire::message::{Advised, Message};
 use berth_wire::network::{NetworkReport, NetworkSetting, PathReport};
 use http::header::{ACCEPT, HeaderValue};
-use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
 use super::cluster_network::{network_path_call, network_report_call, set_network_call};
@@ -17,14 +16,6 @@ use super::{EngineClient, check_status, create_call, get_call, inspect_path, par
 use crate::error::SdkError;
 use crate::etcd::Query;
 use crate::transport::Call;
-
-#[derive(Deserialize)]
-#[serde(untagged)]
-enum AuthorityProblem {
-    /// An older host ignores `Accept`.
-    Text(String),
-    Message(Message),
-}
 
 impl EngineClient {
     /// Like [`Self::info`].
@@ -88,11 +79,7 @@ impl EngineClient {
     #[doc(hidden)]
     pub async fn advised_authority_problem(&self) -> Result<Option<Message>, SdkError> {
         let call = get_call(AUTHORITY_PATH, &Query::new()).header(ACCEPT, HeaderValue::from_static("application/json"));
-        Ok(match self.request_json(call).await? {
-            Some(AuthorityProblem::Text(text)) => Some(Message::received(&text, &[])),
-            Some(AuthorityProblem::Message(message)) => Some(message),
-            None => None,
-        })
+        self.request_json(call).await
     }
 
     /// Reads the body twice, since deserializing an [`Advised`] would buffer it and compile a second parser for `T`.

@@ -37,7 +37,7 @@ impl EngineClient {
     /// Connects to a TCP port of a container, through its host. The frames are the bytes as they arrive.
     ///
     /// # Errors
-    /// Connection or API errors; 409 if the container does not accept the connection, and 404 from an older engine.
+    /// Connection or API errors; 409 if the container does not accept the connection.
     #[doc(hidden)]
     pub async fn tunnel(&self, container: &str, port: u16) -> Result<Attached, SdkError> {
         let path = format!(

@@ -166,7 +166,7 @@ impl EngineClient {
         self.leave_with_notes(force).await.map(drop)
     }
 
-    /// Like `leave`, but returns notes on what happened to the host's containers and data. Older engines return none.
+    /// Like `leave`, but returns notes on what happened to the host's containers and data.
     ///
     /// # Errors
     /// If the connection fails or the engine returns an error.

@@ -39,7 +39,7 @@ impl EventStream {
         self.receive(Some(idle_timeout)).await
     }
 
-    /// Whether the response's headers confirm the `progress` parameter. Those of etcd and of older members do not.
+    /// Whether the response's headers confirm the `progress` parameter. Those of etcd do not.
     #[must_use]
     pub fn confirms_progress(&self) -> bool {
         self.confirms_progress

@@ -6,8 +6,8 @@ use http::{Method, StatusCode};
 use super::{EtcdClient, Failures, JSON_TYPE, OutgoingRequest};
 use crate::error::SdkError;
 
-/// Error code returned while the cluster has a member too old to support transactions.
-const MEMBER_TOO_OLD_CODE: u16 = 302;
+/// Error code returned while the cluster has a member that does not know transactions.
+const UNSUPPORTED_BY_MEMBER: u16 = 302;
 
 impl EtcdClient {
     /// Applies all writes atomically and in order.
@@ -38,20 +38,14 @@ impl EtcdClient {
 }
 
 impl SdkError {
-    /// Whether the store does not support transactions: etcd, an old Berth, or a cluster with an old member.
+    /// Whether the store does not support transactions, as etcd does not.
     /// Nothing was written; single writes still work.
     #[must_use]
     pub fn knows_no_transactions(&self) -> bool {
-        // Treat 401 as an unknown endpoint too: old Berth versions restrict `/berth` paths to the root user,
-        // so other users get 401 instead of 404.
-        let unknown = [
-            StatusCode::NOT_FOUND,
-            StatusCode::METHOD_NOT_ALLOWED,
-            StatusCode::UNAUTHORIZED,
-        ];
+        let unknown = [StatusCode::NOT_FOUND, StatusCode::METHOD_NOT_ALLOWED];
         match self {
             Self::Unexpected { status, .. } => unknown.iter().any(|known| known.as_u16() == *status),
-            Self::Store { code, .. } => *code == MEMBER_TOO_OLD_CODE,
+            Self::Store { code, .. } => *code == UNSUPPORTED_BY_MEMBER,
             Self::Endpoint(_)
             | Self::Connect { .. }
             | Self::Tls { .. }

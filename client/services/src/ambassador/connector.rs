@@ -15,7 +15,7 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 use super::balancer::{BackendAddress, ConnectionGuard};
 use super::route::Route;
 use super::stats::increment;
-use super::tunnel::{ContainerPort, TunnelError};
+use super::tunnel::TunnelError;
 use crate::registrations::Host;
 
 /// Connect timeout per instance, after which the next is tried. A dead host never responds.
@@ -47,7 +47,7 @@ pub(super) struct BackendConnector<'a> {
     /// An instance accepted the connection and closed it without sending data.
     hung_up: bool,
     /// Why no tunnel has opened since the instances were last tried anew.
-    tunnel_errors: Vec<(ContainerPort, TunnelError)>,
+    tunnel_errors: Vec<TunnelError>,
 }
 
 impl<'a> BackendConnector<'a> {
@@ -83,7 +83,7 @@ impl<'a> BackendConnector<'a> {
                 return None;
             }
             if self.is_waiting_useless() {
-                self.give_up().await;
+                self.give_up();
                 return None;
             }
 
@@ -101,7 +101,7 @@ impl<'a> BackendConnector<'a> {
             let deadline = self.started + self.route.timeouts.connect;
             let has_timed_out = timeout_at(deadline, next_attempt).await.is_err();
             if has_timed_out {
-                self.give_up().await;
+                self.give_up();
                 return None;
             }
 
@@ -116,7 +116,7 @@ impl<'a> BackendConnector<'a> {
             return self.route.balancer.unreachable_reason().is_some();
         }
 
-        let lasting_errors = self.tunnel_errors.iter().filter(|(_, error)| error.is_lasting());
+        let lasting_errors = self.tunnel_errors.iter().filter(|error| error.is_lasting());
         lasting_errors.count() == self.tried.len()
     }
 
@@ -133,7 +133,7 @@ impl<'a> BackendConnector<'a> {
         };
 
         let may_dial = container.is_routed && !matches!(error, TunnelError::Instance(_));
-        self.tunnel_errors.push((container.clone(), error));
+        self.tunnel_errors.push(error);
         if may_dial {
             dial(backend).await.map(Upstream::Direct)
         } else {
@@ -141,11 +141,11 @@ impl<'a> BackendConnector<'a> {
         }
     }
 
-    async fn give_up(&self) {
+    fn give_up(&self) {
         match self.route.tunnel.as_ref().zip(self.tunnel_errors.first()) {
-            Some((tunnel, (container, error))) => {
+            Some((tunnel, error)) => {
                 increment(&self.route.stats.unserved);
-                tunnel.report(&self.route.service, container, error).await;
+                tunnel.report(&self.route.service, error);
             }
             None => self.route.record_no_backend(),
         }

@@ -55,7 +55,7 @@ pub struct InstanceDocument {
     #[serde(skip_serializing_if = "String::is_empty")]
     pub engine: String,
     /// ID of the network namespace in which the instance's bridge addresses are valid. Empty if it has no
-    /// such addresses, or if an older engine wrote the document.
+    /// such addresses, or if that is unknown.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub network: String,
     /// The image reference as given by the client.

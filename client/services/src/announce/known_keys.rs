@@ -11,7 +11,7 @@ pub(super) struct WrittenKey {
     pub(super) value: String,
     /// The store index of the write; 0 if unknown.
     pub(super) index: u64,
-    /// The short ID of the container that this key registers; empty if an older Berth version wrote the key.
+    /// The short ID of the container that this key registers; empty if unknown.
     pub(super) container: String,
     /// Whether the key is attached to this engine's lease.
     pub(super) leased: bool,

@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use super::known_keys::{KnownKeys, UnconfirmedWrite, WrittenKey};
 use crate::reachability::boot_id;
 
-/// Format version of the state file. Older Berth versions read only its `version` and `keys` fields.
+/// Format version of the state file.
 const STATE_FILE_VERSION: u32 = 1;
 
 /// Key prefix of the engines' leases.
@@ -54,7 +54,7 @@ struct StateFileRef<'a> {
     details: BTreeMap<&'a str, SavedKeyMetadata>,
 }
 
-/// Extra data saved for each key in the state file. Files written by older Berth versions lack it.
+/// Extra data saved for each key in the state file. It is optional.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
 struct SavedKeyMetadata {
@@ -162,14 +162,13 @@ impl SavedKeyMetadata {
     }
 }
 
-/// The path of the journal that logs changes since the state file was last saved. Older Berth versions do not
-/// read it and miss those changes.
+/// The path of the journal that logs changes since the state file was last saved.
 fn journal_path(path: &Path) -> PathBuf {
     path.with_extension("journal")
 }
 
 /// The file that names the boot in which the list is complete: the list is not synced, so a power failure can lose
-/// its end. Older Berth versions have no such file.
+/// its end.
 fn boot_path(path: &Path) -> PathBuf {
     path.with_extension("boot")
 }

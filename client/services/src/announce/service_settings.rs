@@ -165,7 +165,7 @@ impl<'a> ServiceSettings<'a> {
             .filter(|name| !name.is_empty())
     }
 
-    /// The container's project, or empty. For a container that an older engine created, only its labels are known.
+    /// The container's project, or empty. Without the engine's own label, its other labels decide.
     pub(super) fn project(&self) -> &'a str {
         let project = self.label(PROJECT_LABEL).or_else(|| self.labelled_project());
         project.unwrap_or_default()

@@ -108,7 +108,7 @@ impl FeedRequest<'_> {
     }
 }
 
-/// An older member does not know the routes, or reserves all of `/berth` for root.
+/// etcd does not know the routes, and a store may deny them to this user.
 fn if_supported<T>(result: Result<T, SdkError>) -> Result<Option<T>, SdkError> {
     match result {
         Err(SdkError::Unexpected { status: 401 | 404, .. } | SdkError::Store { status: 401 | 404, .. }) => Ok(None),

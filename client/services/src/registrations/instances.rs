@@ -49,7 +49,7 @@ pub struct InstanceInfo {
     pub(super) is_preferred: bool,
     /// Those in its document.
     pub(crate) attributes: BTreeMap<String, String>,
-    /// False for a project's document that an older engine wrote.
+    /// False for a project's document that does not keep its private attributes apart.
     pub(crate) are_attributes_public: bool,
     pub(crate) has_private_attributes: bool,
     /// Whether its addresses are on a bridge of this host.

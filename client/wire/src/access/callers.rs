@@ -13,7 +13,7 @@ pub struct CallingContainer {
     pub id: String,
     /// Its name, and its project's keys with those of its labels.
     pub scope: KeyScope,
-    /// The names that it may register under; none if an older version created it.
+    /// The names that it may register under; none if its record has none.
     pub service_names: Vec<String>,
     /// Its own addresses, starting with the one in its first network.
     pub addresses: Vec<IpAddr>,

@@ -81,7 +81,7 @@ pub enum ProblemKind {
     Maintenance,
     /// The check has found damage.
     Damage,
-    /// See [`RowState::Unknown`]. Also any kind of a newer version.
+    /// See [`RowState::Unknown`]. Also any kind that is not listed here.
     #[serde(other)]
     Unknown,
 }

@@ -29,7 +29,7 @@ pub struct Origin {
     pub path: String,
 }
 
-/// A disk on which data lay at its last start. 0.3.0 notes and keeps only the mount point.
+/// A disk on which data lay at its last start. Only the mount point is always noted.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NotedDisk {
     /// Where the disk was mounted.
@@ -127,7 +127,7 @@ impl Notes {
 mod tests {
     use super::*;
 
-    /// As written by 0.3.0.
+    /// Without any optional field.
     const FIRST_FORMAT: &str =
         r#"{"/srv/db":{"mount_point":"/srv"},"data":{"saves":["c1",3]},"lost":{"replaced_disk":"/d"}}"#;
 

@@ -61,7 +61,7 @@ pub(crate) enum Failure {
     #[error(transparent)]
     Engine(#[from] berth_engine::Failure),
     /// The client is `berth` of another release.
-    #[error("{0}")]
+    #[error("{}", .0.text())]
     OtherRelease(Message),
     #[error("Invalid signal: {0}")]
     BadSignal(String),

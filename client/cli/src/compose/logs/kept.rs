@@ -85,7 +85,7 @@ impl KeptLogs {
     }
 
     /// Sends the lines for which `prefix_of` has a prefix, and prints what is missing. Returns false if the service is
-    /// gone, or the host that was asked has an older version.
+    /// gone.
     async fn read(
         &self,
         service: &str,
@@ -97,8 +97,7 @@ impl KeptLogs {
             return Ok(false);
         };
         let mut entries = match self.client.kept_logs(id, filter).await {
-            // An older access port denies the routes that it does not know.
-            Err(error) if matches!(error.engine_status(), Some(403 | 404)) => return Ok(false),
+            Err(error) if error.engine_status() == Some(404) => return Ok(false),
             entries => entries?,
         };
 

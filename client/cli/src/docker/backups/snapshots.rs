@@ -28,7 +28,7 @@ pub(crate) async fn run(global: &GlobalFlags, volume: Option<&str>) -> Outcome {
     if let Some(volume) = volume {
         return print_history(&client, volume, global.output).await;
     }
-    // JSON output keeps the fields that this version does not know.
+    // JSON output keeps the fields that the table leaves out.
     let document: Value = fetch(&client, "status").await?;
     let report = Advised::<BackupReport>::deserialize(&document)?;
     if global.output == Output::Json {

@@ -15,12 +15,8 @@ use crate::terminal::{eprint_message, print_warning};
 /// Limits how long moved replicas are watched. A later exit is not reported.
 const MAX_MONITOR_PERIOD: Duration = Duration::from_secs(30);
 
-/// An older daemon reports nothing.
 pub(super) async fn fetch(engine: &EngineClient, host_id: &str) -> Result<Advised<Leftovers>, Failure> {
-    match documents::get(engine, &format!("/berth/drains/{host_id}?leftovers=1")).await {
-        Err(failure) if failure.engine_status() == Some(404) => Ok(Advised::default()),
-        response => response,
-    }
+    documents::get(engine, &format!("/berth/drains/{host_id}?leftovers=1")).await
 }
 
 /// Warns about what the slots with the selected names lose by leaving the host.

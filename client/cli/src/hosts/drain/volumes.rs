@@ -34,14 +34,7 @@ fn status(moving: &MovingVolumes) -> Option<String> {
 
 /// Drains a host with its volumes.
 pub(super) async fn order(engine: &EngineClient, host_id: &str) -> Result<(), Failure> {
-    let started = documents::submit(engine, &format!("/berth/drains/{host_id}"), &DrainOrder {}).await;
-    if started.as_ref().is_err_and(|error| error.engine_status() == Some(404)) {
-        return Err(Failure::usage(
-            "this daemon cannot move volumes: upgrade berth on every host".to_owned(),
-        ));
-    }
-    started?;
-    Ok(())
+    Ok(documents::submit(engine, &format!("/berth/drains/{host_id}"), &DrainOrder {}).await?)
 }
 
 /// Reads the progress, and prints the volumes that have moved since the last call.

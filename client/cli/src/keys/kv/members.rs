@@ -297,8 +297,8 @@ async fn check_health_from_container(session: &StoreSession) -> Outcome {
     Ok(code)
 }
 
-/// Checks the health of a store member on another host, using the local member as a proxy. Older Berth
-/// versions do not support this.
+/// Checks the health of a store member on another host, using the local member as a proxy. etcd does not
+/// support this.
 async fn remote_health_problem(session: &StoreSession, member: &Member) -> Option<&'static str> {
     health_problem(&fetch_health(session, &health_path(member)).await?)
 }

@@ -23,7 +23,7 @@ const UNCREDITED_BYTES: usize = 1000;
 /// Each relay needs a pair of sockets, so further streams are only compared.
 const MAX_RELAYS: usize = 4;
 
-// The protocol's numbers, which other versions rely on.
+// The protocol's numbers.
 const OPEN_ENGINE: u8 = 0;
 const OPEN_STORE: u8 = 1;
 const DATA: u8 = 3;

@@ -1,4 +1,4 @@
-//! One ssh session for each connection, for a host whose `dial-stdio` has no streams: an older Berth's, or Docker's.
+//! One ssh session for each connection, for a host whose `dial-stdio` does not take our streams, as Docker's does not.
 
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
@@ -127,7 +127,7 @@ impl Pool {
         ensure!(
             status.code() != Some(SSH_ERROR),
             MessageError(message!(
-                "ssh cannot forward to its store. Upgrade Berth there, or use a grant: {}",
+                "ssh cannot forward to its store. Allow TCP forwarding there, or use a grant: {}",
                 remedies::grant()
             ))
         );

@@ -46,7 +46,6 @@ struct ListedHost {
 #[derive(Debug, PartialEq, Eq)]
 enum Absence {
     Denied,
-    NotServed,
     Failed,
 }
 
@@ -61,17 +60,12 @@ pub(super) async fn watch(store: EtcdClient, sender: mpsc::Sender<Reports>) {
             get(&store, "/berth/hosts/https")
         );
 
-        let warning = match (&problems, &backups) {
-            (Err(Absence::Denied), _) | (_, Err(Absence::Denied)) => {
-                Some("problems, routes and backups are not watched: that needs sudo, the role root, or a grant")
-            }
-            (Err(Absence::NotServed), Ok(_)) => {
-                Some("failed jobs and other problems are not watched: the host is too old")
-            }
-            _ => None,
-        };
-        if let Some(warning) = warning.filter(|_| !has_warned) {
-            print_warning(warning);
+        let is_denied = matches!(
+            (&problems, &backups),
+            (Err(Absence::Denied), _) | (_, Err(Absence::Denied))
+        );
+        if is_denied && !has_warned {
+            print_warning("problems, routes and backups are not watched: that needs sudo, the role root, or a grant");
             has_warned = true;
         }
 
@@ -113,7 +107,6 @@ async fn get<T: DeserializeOwned>(store: &EtcdClient, path: &str) -> Result<T, A
     match response.status.as_u16() {
         200 => serde_json::from_slice(&response.body).map_err(|_| Absence::Failed),
         401 | 403 => Err(Absence::Denied),
-        404 => Err(Absence::NotServed),
         _ => Err(Absence::Failed),
     }
 }

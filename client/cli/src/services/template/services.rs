@@ -164,7 +164,7 @@ fn read_endpoints(
     Ok(services)
 }
 
-/// Reads the JSON metadata that engines publish for each service instance. Older engines publish none.
+/// Reads the JSON metadata that engines publish for each service instance. Other tools publish none.
 fn read_instances(reader: &StoreReader, args: Arguments<'_>, key: &str) -> Result<Vec<Instance>, TemplateError> {
     let files = reader.read_subtree(key).map_err(|why| args.error(&why))?;
     Ok(files.iter().map(|(_, document)| Instance::new(document)).collect())

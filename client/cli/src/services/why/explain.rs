@@ -387,8 +387,8 @@ fn who_reaches(evidence: &DiscoveryEvidence, instance: &InstanceDocument, addres
     }
 }
 
-/// Explains the service's keys that have no instance metadata, such as those written by older engines, other
-/// programs or by hand.
+/// Explains the service's keys that have no instance metadata, such as those written by other programs or by
+/// hand.
 fn diagnose_keys_without_metadata(evidence: &DiscoveryEvidence) -> Vec<InstanceDiagnosis> {
     let directory = format!("{}/{}/", evidence.prefix, evidence.name);
     let instance_addresses: BTreeSet<&str> = evidence

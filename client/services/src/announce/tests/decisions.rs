@@ -124,7 +124,7 @@ fn diff_is_written_in_one_batch_per_container() {
         ),
         ("a freed primary key", "two+api=b@B", two, "B: api/80 ->b, api/80.B b>-"),
         (
-            "keys of an older engine",
+            "keys without details",
             "one=a@A",
             "one/80-tcp=a@~ _instances/A=a@A",
             "A: one/80 a>a",
