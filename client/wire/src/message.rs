@@ -52,6 +52,8 @@ pub struct Message {
     text: String,
     #[serde(skip_serializing_if = "Option::is_none")]
     cause: Option<Cow<'static, str>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    reason: Option<Box<Reason>>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     remedies: Vec<Remedy>,
 }
