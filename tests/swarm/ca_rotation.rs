@@ -36,11 +36,11 @@ fn ca_rotation_revokes_old_credentials_and_offline_host_gets_advice() {
     let path = |hosts: &Hosts, index, name| hosts.path(index, name).display().to_string();
     let [before, after] = ["before", "after"].map(|name| path(&hosts, 0, name));
     hosts.run_berth(0, &["backup", &before]).ok();
-    let (old_token, old_key) = (hosts.run_berth(0, &["up"]), read_cluster_access_key(&hosts, 2));
+    let (old_token, old_key) = (hosts.join_command(0), read_cluster_access_key(&hosts, 2));
     hosts.process(2).kill();
     wait_until_host_is_lost(&hosts, 3, 2);
 
-    let replaced = hosts.run_berth(3, &["up", "--new-authority"]);
+    let replaced = hosts.run_berth(3, &["cluster", "rotate-ca"]);
     assert!(replaced.stderr.contains("host2 did not respond"), "{replaced:?}");
     put_key(&hosts, 3, "key", "after");
     assert_eq!(cluster_docker_cli(&hosts, 1).inspect("box", "/State/Pid"), pid);
@@ -100,7 +100,7 @@ fn interrupted_ca_rotation_is_harmless_and_can_be_retried() {
     let obstacle = hosts.path(1, "data/cluster/host.new");
     std::fs::create_dir(&obstacle).unwrap();
     hosts
-        .run_berth(0, &["up", "--new-authority"])
+        .run_berth(0, &["cluster", "rotate-ca"])
         .assert_fails("may still be valid");
     let expect_working = |hosts: &mut Hosts| {
         for index in 0..2 {
@@ -114,7 +114,7 @@ fn interrupted_ca_rotation_is_harmless_and_can_be_retried() {
     };
     expect_working(&mut hosts);
     std::fs::remove_dir(obstacle).unwrap();
-    hosts.run_berth(1, &["up", "--new-authority"]).ok();
+    hosts.run_berth(1, &["cluster", "rotate-ca"]).ok();
     expect_working(&mut hosts);
     run_shell_on_host(
         &hosts,

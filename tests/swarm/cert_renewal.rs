@@ -62,7 +62,7 @@ fn start_cluster_with_clock(clock: &FakeClock, count: u8) -> Hosts {
 }
 
 fn join_cluster(hosts: &Hosts, host_index: u8, via: u8) {
-    let line = hosts.run_berth(via, &["up"]).ok().to_owned();
+    let line = hosts.join_command(via).ok().to_owned();
     hosts
         .run_berth(host_index, &line.split_whitespace().skip(1).collect::<Vec<_>>())
         .ok();

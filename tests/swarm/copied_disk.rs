@@ -9,7 +9,7 @@ use crate::{TIMEOUT, berth, expect_key, expect_voters, host_list, put_key, run_s
 fn cluster_with_a_clone() -> (Hosts, String, String) {
     need_root();
     let mut hosts = Hosts::start(&berth(), 4);
-    let join_command = hosts.run_berth(0, &["up"]).ok().to_owned();
+    let join_command = hosts.join_command(0).ok().to_owned();
     let join = ["join", "--drop-keys", join_command.trim_start_matches("berth join ")];
     for host_index in 1..3 {
         hosts.run_berth(host_index, &join).ok();
@@ -106,7 +106,7 @@ fn only_host_of_a_cluster_moves_to_a_new_machine_with_its_services() {
         })
     };
 
-    hosts.run_berth(0, &["up"]).ok();
+    hosts.run_berth(0, &["cluster", "init"]).ok();
     let service =
         "service create -d --name db --no-resolve-image --restart-delay 1s --mount src=data,dst=/data app sh -c";
     let script = "test -e /data/rows || echo $HOSTNAME > /data/rows; exec sleep 9999";

@@ -210,7 +210,7 @@ fn join_reports_key_count_and_keeps_v3_keys_and_static_services() {
     for key in hidden {
         put_key(&hosts, 1, key, "kept");
     }
-    let token = hosts.run_berth(0, &["up"]).ok().trim().to_owned();
+    let token = hosts.join_command(0).ok().trim().to_owned();
     let token = token.rsplit(' ').next().unwrap();
     let refused = hosts.run_berth(1, &["join", token]);
     assert!(refused.stderr.contains("has 39 keys"), "{refused:?}");
@@ -230,7 +230,7 @@ fn hosts_get_their_standalone_keys_back_after_leaving() {
     need_root();
     let mut hosts = Hosts::start(&berth(), 3);
     put_key(&hosts, 1, "own", "before");
-    let token = hosts.run_berth(0, &["up"]).ok().trim().to_owned();
+    let token = hosts.join_command(0).ok().trim().to_owned();
     let token = token.rsplit(' ').next().unwrap();
     let refused = hosts.run_berth(1, &["join", token]);
     assert!(
@@ -302,7 +302,7 @@ fn second_of_two_hosts_recovers_with_force_new_cluster() {
     // A fresh host replaces the lost one.
     assert!(hosts.process(1).stop().success());
     hosts.start_host(1, "host1");
-    let line = hosts.run_berth(1, &["up"]).ok().to_owned();
+    let line = hosts.join_command(1).ok().to_owned();
     std::fs::remove_dir_all(hosts.path(0, "data/cluster")).unwrap();
     std::fs::remove_dir_all(hosts.path(0, "data/store")).unwrap();
     hosts.start_host(0, "host0");
@@ -338,7 +338,7 @@ fn gateway_replaces_a_member_that_stays_unresponsive() {
     let fast_replace_flags = ["--replace-member-after", "1"];
     let mut hosts = Hosts::start_with(&berth(), &[&[], &[], &[], &fast_replace_flags]);
     put_key(&hosts, 1, "own", "before");
-    let line = hosts.run_berth(0, &["up"]).ok().to_owned();
+    let line = hosts.join_command(0).ok().to_owned();
     for host_index in 1..4 {
         hosts
             .run_berth(

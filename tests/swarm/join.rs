@@ -9,8 +9,11 @@ use berth_harness::{Hosts, Response, need_root, request, run, until};
 
 use crate::{TIMEOUT, berth, cluster_docker_cli, expect_key, host_list, put_key, run_sleep_container};
 
-fn join_token(hosts: &Hosts, host_index: u8, args: &[&str]) -> String {
-    let line = hosts.run_berth(host_index, &[&["up"], args].concat()).ok().to_owned();
+fn join_token(hosts: &Hosts, host_index: u8) -> String {
+    token_in(hosts.join_command(host_index).ok())
+}
+
+fn token_in(line: &str) -> String {
     line.split_whitespace().last().unwrap().to_owned()
 }
 
@@ -52,7 +55,7 @@ fn hosts_with_the_same_hostname_get_unique_names() {
         assert!(hosts.process(host_index).stop().success());
         hosts.start_host(host_index, "raspberrypi");
     }
-    let token = join_token(&hosts, 0, &[]);
+    let token = join_token(&hosts, 0);
     std::thread::scope(|scope| {
         for host_index in 1..3 {
             let (hosts, token) = (&hosts, &token);
@@ -81,8 +84,8 @@ fn failed_join_explains_the_cause_and_can_be_retried() {
         assert!(host_list(&hosts, 1).is_empty(), "nothing has changed");
     };
     refused(&["join", "nonsense"], "Copy the whole line");
-    let old = join_token(&hosts, 0, &[]);
-    let new = join_token(&hosts, 0, &["--new-token"]);
+    let old = join_token(&hosts, 0);
+    let new = token_in(hosts.run_berth(0, &["cluster", "token", "--rotate"]).ok());
     refused(&["join", &old], "berth cluster token");
     // The right secret with another CA's fingerprint: the TLS handshake fails, so the secret is not sent.
     let mut foreign = BASE64_URL_SAFE_NO_PAD
@@ -114,7 +117,7 @@ fn failed_join_explains_the_cause_and_can_be_retried() {
         .run(&["swarm", "join", "--token", &new, "192.0.2.1"])
         .assert_fails("already part of a swarm");
     assert_eq!(
-        join_token(&hosts, 1, &[]).len(),
+        join_token(&hosts, 1).len(),
         new.len() + 20,
         "the token lists both hosts"
     );
@@ -173,21 +176,22 @@ fn expired_host_cert_and_key(id: &str, ca_cert: &str, ca_key: &str) -> String {
 fn join_that_fails_after_admission_leaves_no_host_record() {
     need_root();
     let hosts = Hosts::start(&berth(), 2);
-    let token = join_token(&hosts, 0, &["--advertise-addr", "192.0.2.77"]);
+    let created = hosts.run_berth(0, &["cluster", "init", "--advertise-addr", "192.0.2.77"]);
+    let token = token_in(created.ok());
     let refused = hosts.run_berth(1, &["join", &token, "--remote-addr", "192.0.2.1"]);
     refused.assert_fails("192.0.2.77:2377");
     until("one host", TIMEOUT, || (host_list(&hosts, 0).len() == 1).then_some(()));
     assert!(host_list(&hosts, 1).is_empty());
     put_key(&hosts, 1, "own", "store");
     hosts
-        .run_berth(0, &["up", "--advertise-addr", "192.0.2.1"])
+        .run_berth(0, &["cluster", "init", "--advertise-addr", "192.0.2.1"])
         .assert_fails("berth leave");
 }
 
 #[test]
 fn a_reinstalled_member_joins_once_the_old_one_is_removed() {
     let mut hosts = crate::start_cluster(3);
-    let token = join_token(&hosts, 0, &[]);
+    let token = join_token(&hosts, 0);
     hosts.process(1).kill();
     for dir in ["data/cluster", "data/store", "data/store.before-join"] {
         std::fs::remove_dir_all(hosts.path(1, dir)).unwrap();
@@ -228,11 +232,11 @@ pub(crate) fn cluster_key_request(hosts: &Hosts, method: &str, key: &str, body: 
 #[test]
 fn join_token_is_valid_for_a_day_after_it_was_last_printed() {
     let hosts = crate::start_cluster(1);
-    let first = join_token(&hosts, 0, &[]);
+    let first = join_token(&hosts, 0);
     let node = || cluster_key_request(&hosts, "GET", "tokens/join?quorum=true", "").json()["node"].clone();
     let aged = format!("value={}&ttl=600", node()["value"].as_str().unwrap());
     cluster_key_request(&hosts, "PUT", "tokens/join", &aged);
-    assert_eq!(join_token(&hosts, 0, &[]), first);
+    assert_eq!(join_token(&hosts, 0), first);
     let remaining = node()["ttl"].as_u64().unwrap();
     assert!(remaining.abs_diff(86_400) < 100, "{remaining} s");
 }

@@ -9,7 +9,7 @@ use crate::{
 };
 
 fn join_cluster(hosts: &Hosts, host_index: u8, cluster: u8) {
-    let join_command = hosts.run_berth(cluster, &["up"]).ok().to_owned();
+    let join_command = hosts.join_command(cluster).ok().to_owned();
     let token = join_command.trim_start_matches("berth join ");
     hosts.run_berth(host_index, &["join", "--drop-keys", token]).ok();
 }
@@ -191,7 +191,7 @@ fn a_running_host_that_is_removed_keeps_the_containers_that_cannot_move() {
 fn keys_that_are_written_during_a_join_are_kept() {
     berth_harness::need_root();
     let hosts = berth_harness::Hosts::start(&crate::berth(), 2);
-    let join_command = hosts.run_berth(0, &["up"]).ok().to_owned();
+    let join_command = hosts.join_command(0).ok().to_owned();
     crate::put_key(&hosts, 1, "total", "7");
     let written = std::thread::scope(|scope| {
         let joining = scope.spawn(|| {
@@ -221,7 +221,7 @@ fn keys_that_are_written_during_a_join_are_kept() {
 fn a_token_that_names_only_the_joining_host_is_refused() {
     berth_harness::need_root();
     let hosts = Hosts::start(&crate::berth(), 2);
-    let join_command = hosts.run_berth(0, &["up"]).ok().to_owned();
+    let join_command = hosts.join_command(0).ok().to_owned();
     // Enable `ip_nonlocal_bind`, as keepalived users do. The host can then bind any address, and must not
     // mistake the join token's address for its own.
     crate::run_shell_on_host(&hosts, 1, "echo 1 > /proc/sys/net/ipv4/ip_nonlocal_bind");
@@ -235,7 +235,7 @@ fn a_token_that_names_only_the_joining_host_is_refused() {
 fn join_and_leave_fail_without_changes_on_a_full_disk() {
     berth_harness::need_root();
     let hosts = Hosts::start_with_disks(&crate::berth(), 2);
-    let join_command = hosts.run_berth(0, &["up"]).ok().to_owned();
+    let join_command = hosts.join_command(0).ok().to_owned();
     hosts.set_free_space(1, 0);
     let refused = hosts.run_berth(1, &["join", join_command.trim_start_matches("berth join ")]);
     refused.assert_fails("nothing was changed");
@@ -285,7 +285,7 @@ fn voter_with_a_full_disk_transfers_its_vote_on_forced_leave() {
 fn directory_ttl_survives_a_join() {
     berth_harness::need_root();
     let hosts = Hosts::start(&crate::berth(), 2);
-    let join_command = hosts.run_berth(0, &["up"]).ok().to_owned();
+    let join_command = hosts.join_command(0).ok().to_owned();
     put_key(&hosts, 0, "both/first", "a");
     for directory in ["/session", "/session/inner", "/both"] {
         hosts.run_berth(1, &["mkdir", directory, "--ttl", "600"]).ok();

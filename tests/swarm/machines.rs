@@ -231,7 +231,7 @@ fn generic_driver_provisions_a_cluster_host_over_ssh() {
         home: Scratch::new(),
     };
     assert!(operator.shell("berth machine ls").stderr.contains("cluster init"));
-    hosts.run_berth(0, &["up"]).ok();
+    hosts.run_berth(0, &["cluster", "init"]).ok();
     let _sshd = start_sshd(&operator, &hosts.lan, 1);
     let cgroup = operator.home.name();
     let data = operator.home.join("data");

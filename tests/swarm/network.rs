@@ -49,7 +49,7 @@ pub(crate) fn start_encrypted() -> Hosts {
 }
 
 fn set_mode(hosts: &Hosts, mode: &str) -> CommandOutput {
-    berth_line(hosts, 0, &format!("up --network {mode}"))
+    hosts.set_network(mode)
 }
 
 fn berth_line(hosts: &Hosts, index: u8, line: &str) -> CommandOutput {

@@ -149,7 +149,7 @@ fn one_grant_serves_every_client_at_every_host_until_it_ends() {
     }
     revocation_and_expiry_end_streams(hosts);
 
-    let rotated = hosts.run_berth(MEMBER, &["up", "--new-authority"]);
+    let rotated = hosts.run_berth(MEMBER, &["cluster", "rotate-ca"]);
     assert!(rotated.stderr.contains("all grants are void"), "{}", rotated.stderr);
     (0..4).for_each(|host| expect_ports(hosts, host, false));
     for script in ["berth ls", "berth hosts"] {

@@ -175,7 +175,7 @@ fn placement_respects_ports_reservations_and_affinities() {
         "0.5 CPUs free: not host0, host1, host2",
     );
     docker.ok(&["rm", "-f", "full1", "full2", "full3"]);
-    hosts.run_berth(0, &["up", "--strategy", "binpack"]).ok();
+    hosts.run_berth(0, &["cluster", "set", "--strategy", "binpack"]).ok();
     assert_eq!(schedule("first", "-m 64m -e constraint:node==host1"), 1);
     assert_eq!([schedule("second", "-m 64m"), schedule("third", "")], [1, 1]);
 }

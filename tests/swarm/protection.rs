@@ -29,7 +29,7 @@ fn restart(hosts: &mut Hosts, host: u8, flags: &[&str]) {
 fn join_and_leave_compare_authentication() {
     need_root();
     let hosts = Hosts::start(&berth(), 3);
-    let token = run_line(&hosts, 0, "up").ok().replace("berth join ", "");
+    let token = hosts.join_command(0).ok().replace("berth join ", "");
     let join = format!("join --keep-keys {token}");
     let assert_rejected = |reason: &str| {
         run_line(&hosts, 1, &join).assert_fails(reason);
@@ -92,7 +92,7 @@ fn join_compares_prefix_client_certificates_and_container_access() {
         hosts.path(0, "").display()
     );
     restart(&mut hosts, 0, &strict.split(' ').collect::<Vec<_>>());
-    let join = run_line(&hosts, 0, "up").ok().replace("berth join", "join --keep-keys");
+    let join = hosts.join_command(0).ok().replace("berth join", "join --keep-keys");
     run_line(&hosts, 1, &join).assert_fails("this host has --prefix /services and the cluster /apps");
     restart(&mut hosts, 1, &["--prefix=apps/", "--listen-client=0.0.0.0:2379"]);
     run_line(&hosts, 1, &join).assert_fails("would serve the same keys to the network");

@@ -103,7 +103,7 @@ impl RandomClusterTest {
         let hosts = Hosts::start_with_options(&binary, count, settings.host_options());
         let has_network = seed % 2 == 1;
         let mode = if has_network { "encrypted" } else { "off" };
-        hosts.run_berth(0, &["up", "--network", mode]).ok();
+        hosts.set_network(mode).ok();
         settings.set_up_authentication(&hosts);
         hosts.join_all();
         Self {

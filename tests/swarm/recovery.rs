@@ -80,7 +80,7 @@ fn a_restored_backup_brings_the_keys_back_and_keeps_all_containers() {
     }
     put_key(&hosts, 0, "key", "before");
     let backup = hosts.path(0, "backup").display().to_string();
-    let secret = |hosts: &Hosts| hosts.run_berth(0, &["up"]).ok()[..JOIN_COMMAND_PREFIX_LEN].to_owned();
+    let secret = |hosts: &Hosts| hosts.join_command(0).ok()[..JOIN_COMMAND_PREFIX_LEN].to_owned();
     let old_secret = secret(&hosts);
     hosts.run_berth(0, &["drain", "host1"]).ok();
     hosts.run_berth(0, &["backup", &backup]).ok();
@@ -210,7 +210,7 @@ fn a_member_rejects_a_backup_that_lacks_its_hosts() {
         ["backup", "restored", "data/cluster"].map(|name| hosts.path(0, name).display().to_string());
     hosts.run_berth(0, &["leave"]).ok();
     hosts.run_berth(0, &["backup", &backup]).ok();
-    hosts.run_berth(0, &["up"]).ok();
+    hosts.run_berth(0, &["cluster", "init"]).ok();
     hosts
         .run_berth(
             0,

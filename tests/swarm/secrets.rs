@@ -12,7 +12,7 @@ use crate::{
 };
 
 fn join_secret(hosts: &Hosts) -> String {
-    let line = hosts.run_berth(0, &["up"]);
+    let line = hosts.join_command(0);
     let token = BASE64_URL_SAFE_NO_PAD
         .decode(line.ok().strip_prefix("berth join berth-").unwrap())
         .unwrap();
@@ -100,6 +100,6 @@ fn up_ignores_internal_keys_planted_by_a_user() {
     Store::start_in(&berth(), &hosts.path(1, "data/store"), &[]).stop();
     hosts.start_host(1, "host1");
     store_request(&hosts, 1, "PUT", "/v2/keys/_berth", "dir=true&ttl=600").unwrap();
-    hosts.run_berth(1, &["up"]).ok();
+    hosts.join_command(1).ok();
     assert!(store_request(&hosts, 1, "GET", "/v2/keys/_berth", "").unwrap()["node"]["ttl"].is_null());
 }

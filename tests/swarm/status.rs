@@ -119,7 +119,7 @@ fn events_with_future_until_follow_hosts_that_restart_and_join() {
 fn follow_events(end: &str) {
     need_root();
     let mut hosts = Hosts::start(&berth(), 3);
-    let line = hosts.run_berth(0, &["up"]).ok().to_owned();
+    let line = hosts.join_command(0).ok().to_owned();
     let join: Vec<&str> = line.split(' ').skip(1).collect();
     hosts.run_berth(1, &join).ok();
     let format = "{{.Actor.Attributes.name}}";

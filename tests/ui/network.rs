@@ -9,8 +9,7 @@ use crate::browser::Browser;
 /// Starts and ends with the network off.
 pub(crate) fn blocked_port_is_shown_until_it_opens(browser: &Browser, hosts: &Hosts) {
     let set_mode = |mode: &str| {
-        let output = hosts.run_berth(0, &["up", "--network", mode]);
-        assert!(output.stdout.contains("berth join"), "{}", output.stderr);
+        hosts.set_network(mode).ok();
     };
     let change_firewall = |action: &str| {
         let mut command = Command::new("ip");

@@ -76,8 +76,8 @@ pub(crate) use groups::{
 };
 pub(crate) use hosts::{
     AlertSettingFlags, BackupSettingFlags, ClusterAction, ClusterCommand, ClusterInitArgs, ClusterSettingFlags,
-    DrainArgs, HostsArgs, HostsCommand, HostsUpArgs, HttpsAction, HttpsSettingFlags, JoinArgs, NetworkModeName,
-    RebalanceArgs, RecoverArgs, StrategyName,
+    DrainArgs, HostsArgs, HostsCommand, HttpsAction, HttpsSettingFlags, JoinArgs, NetworkModeName, RebalanceArgs,
+    RecoverArgs, StrategyName,
 };
 pub(crate) use keys::{
     DirArgs, ElectArgs, ExecWatchArgs, ExportArgs, GetArgs, HealthArgs, ImportCommandArgs, KeyspaceFlags, LockArgs,

@@ -60,7 +60,6 @@ struct SwarmWarnings {
 pub(crate) async fn run(global: &GlobalFlags, command: ClusterCommand) -> Outcome {
     match command {
         ClusterCommand::Cluster(action) => cluster::run(&membership_client(global)?, action, global.output).await,
-        ClusterCommand::Up(args) => cluster::up(&membership_client(global)?, &args).await,
         ClusterCommand::Join(args) => join(global, args).await,
         ClusterCommand::Recover(args) => recover::run(&membership_client(global)?, args, global.output).await,
         ClusterCommand::Leave {

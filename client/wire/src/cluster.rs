@@ -317,7 +317,7 @@ pub struct JoinRequest {
     pub advertise_addr: String,
     /// Addresses of existing cluster hosts; defaults to those in the token.
     pub remote_addrs: Vec<String>,
-    /// The join token printed by `berth up`.
+    /// The join token printed by `berth cluster token`.
     pub join_token: String,
     /// Copy this host's existing keys into the cluster's store, skipping keys that already exist.
     pub keep_keys: bool,

@@ -119,7 +119,7 @@ pub(crate) fn wait_until_healthy(hosts: &Hosts) {
 }
 
 fn set_mode(hosts: &Hosts, mode: &str) {
-    hosts.run_berth(0, &["up", "--network", mode]).ok();
+    hosts.set_network(mode).ok();
     wait_until_healthy(hosts);
 }
 

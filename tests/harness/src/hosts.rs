@@ -429,9 +429,27 @@ impl Hosts {
         installed_docker_clis(&self.path(index, "cluster.sock"), self.host(index).scratch.path())
     }
 
-    /// Like [`Self::join_all`], with `berth up --network MODE`.
+    /// Has a host print its cluster's join command. A host without a cluster creates one first.
+    pub fn join_command(&self, index: u8) -> CommandOutput {
+        let action = if self.has_no_cluster(index) { "init" } else { "token" };
+        self.run_berth(index, &["cluster", action])
+    }
+
+    /// Sets the mode of the first host's cluster network. Further flags may follow in `mode`. Without a cluster, that
+    /// host creates one with these settings.
+    pub fn set_network(&self, mode: &str) -> CommandOutput {
+        let action = if self.has_no_cluster(0) { "init" } else { "set" };
+        let line = format!("cluster {action} --network {mode}");
+        self.run_berth(0, &Vec::from_iter(line.split(' ')))
+    }
+
+    fn has_no_cluster(&self, index: u8) -> bool {
+        self.run_berth(index, &["-o", "json", "hosts"]).stdout.trim() == "[]"
+    }
+
+    /// Like [`Self::join_all`], with this mode of the cluster network.
     pub fn join_all_with_network(&self, mode: &str) {
-        self.run_berth(0, &["up", "--network", mode]).ok();
+        self.set_network(mode).ok();
         self.join_all();
     }
 
@@ -441,7 +459,7 @@ impl Hosts {
     /// # Panics
     /// When a host does not join.
     pub fn join_all(&self) {
-        let join_command = self.run_berth(0, &["up"]).ok().to_owned();
+        let join_command = self.join_command(0).ok().to_owned();
         let args: Vec<&str> = join_command.split_whitespace().skip(1).collect();
         for index in 1..self.count() {
             if index == 3 {

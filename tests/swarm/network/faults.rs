@@ -242,9 +242,9 @@ fn restart_loses_no_packet_and_reboot_needs_no_majority() {
 #[test]
 fn compose_network_stays_a_bridge_while_a_host_is_outside_the_network() {
     let hosts = start_hosts([&[]; 3]);
-    berth_line(&hosts, 0, "up --range 10.64.0.0/20").assert_fails("invalid range");
+    berth_line(&hosts, 0, "cluster init --range 10.64.0.0/20").assert_fails("invalid range");
     assert!(!hosts.path(0, "cluster.sock").exists());
-    let created = berth_line(&hosts, 0, "up --range 10.64.0.0/16");
+    let created = berth_line(&hosts, 0, "cluster init --range 10.64.0.0/16");
     run_shell_on_host(&hosts, 2, "ip route add 10.64.9.0/24 via 192.0.2.254");
     let docker = cluster_docker_cli(&hosts, 0);
     for (index, driver) in [(1, "overlay"), (2, "bridge")] {

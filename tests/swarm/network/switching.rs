@@ -51,7 +51,7 @@ fn assert_leave(hosts: &Hosts, [old1, new1, new0]: [&Namespace; 3]) {
     assert_eq!(red11.address, address);
     expect_direct(&red11, &red1);
     hosts
-        .run_berth(1, &["join", "--drop-keys", berth_line(hosts, 0, "up").ok()])
+        .run_berth(1, &["join", "--drop-keys", hosts.join_command(0).ok()])
         .ok();
     expect_direct(&red1, &red0);
     expect_direct(&red11, &red0);
@@ -67,9 +67,9 @@ fn assert_leave(hosts: &Hosts, [old1, new1, new0]: [&Namespace; 3]) {
 #[test]
 fn new_cluster_takes_its_range_and_reports_an_address_that_is_taken_during_a_leave() {
     let hosts = start_hosts([&[]; 3]);
-    berth_line(&hosts, 0, "up --range 10.64.0.0/20").assert_fails("invalid range");
+    berth_line(&hosts, 0, "cluster init --range 10.64.0.0/20").assert_fails("invalid range");
     assert_ne!(berth_line(&hosts, 0, "network check").code, 0);
-    let created = berth_line(&hosts, 0, "up --range 10.64.0.0/16");
+    let created = berth_line(&hosts, 0, "cluster init --range 10.64.0.0/16");
     assert_prints(&created, 0, &["encrypted, range 10.64.0.0/16"]);
     let join = || {
         hosts.run_berth(1, &["join", "--drop-keys", created.ok()]).ok();
@@ -127,8 +127,8 @@ fn range_never_takes_the_address_of_a_machine_that_a_host_uses() {
     outside.shell("ip addr add 10.56.0.7/32 dev lo; ip addr add 10.64.0.7/32 dev lo; ip addr add 10.9.0.7/32 dev lo; ip link set lo up");
     let sessions =
         [(0, 56), (1, 64), (2, 9)].map(|(index, byte)| host(&hosts, index).connect([10, byte, 0, 7].into(), 80));
-    berth_line(&hosts, 0, "up --range 10.56.0.0/16").assert_fails("uses the address 10.56.0.7");
-    let created = berth_line(&hosts, 0, "up");
+    berth_line(&hosts, 0, "cluster init --range 10.56.0.0/16").assert_fails("uses the address 10.56.0.7");
+    let created = berth_line(&hosts, 0, "cluster init");
     assert_prints(&created, 0, &["encrypted, range 10.64.0.0/13"]);
     docker_on(&hosts, 0, "network create -d overlay --subnet 10.56.0.0/24 red").assert_fails("contains 10.56.0.7");
     run_shell_on_host(
@@ -243,7 +243,7 @@ fn switching_and_leaving_restart_no_container() {
     docker_on(&hosts, 0, "network create -d overlay -o encrypted red").assert_fails("plain");
     run_shell_on_host(&hosts, 1, "ip route add 10.65.0.0/24 dev eth0");
     hosts
-        .run_berth(1, &["join", "--drop-keys", berth_line(&hosts, 0, "up").ok()])
+        .run_berth(1, &["join", "--drop-keys", hosts.join_command(0).ok()])
         .ok();
     expect_eq(|| crate::host_list(&hosts, 0).len(), 3);
     expect_that(
@@ -273,7 +273,7 @@ fn check_names_the_old_copy_that_a_removed_host_brings_back() {
     );
     berth_line(&hosts, 2, "leave --force").ok();
     hosts.lan.heal();
-    let token = berth_line(&hosts, 0, "up");
+    let token = hosts.join_command(0);
     hosts.run_berth(2, &["join", "--drop-keys", token.ok()]).ok();
     expect_that(
         || berth_line(&hosts, 0, "network check"),

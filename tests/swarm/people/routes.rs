@@ -145,13 +145,7 @@ fn keys_socket_serves_no_docker_route() {
 
 /// Sends all requests of a method on one connection. `web` names a container, a service, a secret and a config.
 pub(super) fn walk(hosts: &Hosts, reader: &Laptop<'_>) {
-    let token = hosts
-        .run_berth(0, &["up"])
-        .ok()
-        .split_whitespace()
-        .last()
-        .unwrap()
-        .to_owned();
+    let token = hosts.join_command(0).ok().split_whitespace().last().unwrap().to_owned();
     let paths: Vec<&str> = [READABLE, DENIED, DISGUISED]
         .into_iter()
         .flat_map(str::split_whitespace)

@@ -121,8 +121,11 @@ impl Site {
             _ => panic!("unknown program: {line}"),
         };
         if line.starts_with("berth join") {
-            let up = expect_that(|| self.hosts.run_berth(0, &["up"]), |output| output.code == 0);
-            command.arg(up.ok());
+            let printed = expect_that(
+                || self.hosts.run_berth(0, &["cluster", "token"]),
+                |output| output.code == 0,
+            );
+            command.arg(printed.ok());
         }
         command.current_dir(self.file("")).env("COMPOSE_FILE", "shop.yaml");
         let started = Instant::now();

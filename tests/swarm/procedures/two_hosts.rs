@@ -50,8 +50,8 @@ fn recover_from_each_lost_voter(site: &mut Site) {
     site.check_at(1);
     site.boot(0);
     site.ok(0, "berth leave --force");
-    let up = site.hosts.run_berth(1, &["up"]);
-    site.hosts.run_berth(0, &["join", up.ok()]).ok();
+    let printed = site.hosts.join_command(1);
+    site.hosts.run_berth(0, &["join", printed.ok()]).ok();
     site.expect_ready();
     site.check();
     assert_eq!(site.server_start(), server);

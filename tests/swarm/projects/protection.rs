@@ -348,14 +348,14 @@ fn last_host_keeps_the_protection_for_its_next_cluster() {
     let down = hosts.run_berth(0, &["compose", "-p", "shop", "down", "-v"]);
     down.assert_fails("compose -p shop unprotect");
 
-    hosts.run_berth(0, &["up"]).ok();
+    hosts.run_berth(0, &["cluster", "init"]).ok();
     remove().assert_fails("is protected");
 
     hosts.run_berth(0, &["leave", "--force"]).ok();
     let unprotect = || hosts.run_berth(0, &["compose", "-p", "shop", "unprotect"]);
     assert_prints(&unprotect(), 0, &["is no longer protected"]);
     remove().ok();
-    hosts.run_berth(0, &["up"]).ok();
+    hosts.run_berth(0, &["cluster", "init"]).ok();
     assert_prints(&unprotect(), 0, &["is not protected"]);
 }
 

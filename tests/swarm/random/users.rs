@@ -138,12 +138,12 @@ impl RandomClusterTest {
     /// Joins a host to the cluster through host `via`. If the cluster still lists the host (`is_listed`), an
     /// "already joined" error counts as success.
     pub(super) fn join(&mut self, host_index: u8, via: u8, is_listed: bool) {
-        let up_output = self.run_unlogged_command(via, LOCAL_SOCKET, &["up"]);
-        let Some(token) = up_output
+        let join_command = self.run_unlogged_command(via, LOCAL_SOCKET, &["cluster", "token"]);
+        let Some(token) = join_command
             .stdout
             .split_whitespace()
             .last()
-            .filter(|_| up_output.code == 0)
+            .filter(|_| join_command.code == 0)
         else {
             return;
         };

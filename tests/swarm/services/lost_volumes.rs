@@ -76,7 +76,7 @@ fn replica_waits_for_its_volume_until_it_returns_or_is_abandoned() {
         .assert_fails("has left the cluster");
     cluster
         .hosts()
-        .run_berth(2, &["join", berth(&cluster, 0, "up").ok()])
+        .run_berth(2, &["join", berth(&cluster, 0, "cluster token").ok()])
         .ok();
     expect_starts(&cluster, "xx");
     cluster.expect_replaced("tied", &tied);
@@ -112,7 +112,7 @@ fn replica_waits_for_its_volume_until_it_returns_or_is_abandoned() {
 #[test]
 fn last_host_keeps_its_services_for_the_next_cluster() {
     let cluster = Fixture::new(Swarm::berth(start_cluster(1)));
-    berth(&cluster, 0, "up --network encrypted").ok();
+    berth(&cluster, 0, "cluster set --network encrypted").ok();
     berth(&cluster, 0, "hosts label host0 disk=ssd").ok();
     cluster.create_data("secret", "password", "hidden").ok();
     cluster.docker("network create -d overlay back").ok();
@@ -130,13 +130,13 @@ fn last_host_keeps_its_services_for_the_next_cluster() {
             .stderr
             .contains("They return with a new cluster")
     );
-    berth(&cluster, 0, "up").ok();
+    berth(&cluster, 0, "cluster init").ok();
     assert_eq!(expect_starts(&cluster, "xx").read("/run/secrets/password"), "hidden");
     cluster.expect_serving("web", |tasks| tasks.iter().any(Task::is_alive));
     cluster.expect_tasks("once", |tasks| tasks.len() == 1 && tasks[0].id == job[0].id);
 
     berth(&cluster, 0, "leave --discard-services").ok();
-    berth(&cluster, 0, "up").ok();
+    berth(&cluster, 0, "cluster init").ok();
     cluster.expect_lines("service ls -q", &[]);
     cluster.expect_lines("secret ls -q", &[]);
 }
@@ -144,7 +144,7 @@ fn last_host_keeps_its_services_for_the_next_cluster() {
 #[test]
 fn waiting_replica_starts_inside_the_cluster_network() {
     let cluster = Fixture::new(Swarm::berth(start_cluster(1)));
-    berth(&cluster, 0, "up --network encrypted").ok();
+    berth(&cluster, 0, "cluster set --network encrypted").ok();
     cluster.run_service("db", 1, COUNTER);
     let gateway = |starts: &str| {
         let id = expect_starts(&cluster, starts).container;
@@ -154,22 +154,22 @@ fn waiting_replica_starts_inside_the_cluster_network() {
     let before = gateway("x");
     assert!(before.contains('.'), "{before}");
     berth(&cluster, 0, "leave").ok();
-    berth(&cluster, 0, "up").ok();
+    berth(&cluster, 0, "cluster init").ok();
     assert_eq!(gateway("xx"), before);
 }
 
 #[test]
 fn kept_services_return_only_to_their_network_and_unused_volumes() {
     let cluster = Fixture::new(Swarm::berth(start_cluster(1)));
-    berth(&cluster, 0, "up --network encrypted").ok();
+    berth(&cluster, 0, "cluster set --network encrypted").ok();
     cluster.run_service("db", 1, COUNTER);
     expect_starts(&cluster, "x");
     berth(&cluster, 0, "leave").ok();
-    berth(&cluster, 0, "up --range 10.200.0.0/16").assert_fails("they need its network");
+    berth(&cluster, 0, "cluster init --range 10.200.0.0/16").assert_fails("they need its network");
     berth(&cluster, 0, "run -d --name plain -v data:/data app sleep 10000").ok();
-    berth(&cluster, 0, "up").assert_fails("container plain writes data of service db");
+    berth(&cluster, 0, "cluster init").assert_fails("container plain writes data of service db");
     berth(&cluster, 0, "rm -f plain").ok();
-    berth(&cluster, 0, "up").ok();
+    berth(&cluster, 0, "cluster init").ok();
     expect_starts(&cluster, "xx");
 }
 
@@ -188,13 +188,13 @@ fn interrupted_leave_of_the_last_host_says_how_to_finish() {
     assert!(cluster.swarm.hosts().process(0).stop().success());
     shell(&cluster, "rm -rf cluster; mv saved cluster");
     cluster.swarm.hosts().start_host(0, "host0");
-    for line in ["hosts", "up"] {
+    for line in ["hosts", "cluster init"] {
         expect_that(
             || berth(&cluster, 0, line).stderr,
             |text| berth_harness::mentions(text, "berth leave berth cluster init"),
         );
     }
     berth(&cluster, 0, "leave").ok();
-    berth(&cluster, 0, "up").ok();
+    berth(&cluster, 0, "cluster init").ok();
     expect_starts(&cluster, "xx");
 }

@@ -107,7 +107,7 @@ fn secret_is_encrypted_at_rest_and_reaches_a_gateway_across_a_ca_rotation() {
     assert_ne!(device(&cluster.swarm.path(3, "run")), tmpfs);
     assert_eq!(std::fs::metadata(&directory).unwrap().mode() & 0o777, 0o700);
 
-    cluster.hosts().run_berth(0, &["up", "--new-authority"]).ok();
+    cluster.hosts().run_berth(0, &["cluster", "rotate-ca"]).ok();
     crate::put_key(cluster.hosts(), 0, "rotated", "yes");
     cluster.create_data("secret", "later", "sealed with the new key").ok();
     cluster

@@ -36,8 +36,6 @@ pub(crate) enum ClusterCommand {
     /// To add, remove and list hosts, use berth join, berth leave and berth hosts.
     #[command(subcommand)]
     Cluster(ClusterAction),
-    #[command(hide = true)]
-    Up(HostsUpArgs),
     Join(JoinArgs),
     /// Remove this host from its cluster
     ///
@@ -196,21 +194,6 @@ pub(crate) enum ClusterAction {
         #[command(flatten)]
         alerts: Box<AlertSettingFlags>,
     },
-}
-
-/// Create a cluster unless this host is in one, apply the flags, and print the join command
-///
-/// `berth cluster` has a command for each of these steps.
-#[derive(Debug, Clone, Args)]
-pub(crate) struct HostsUpArgs {
-    #[command(flatten)]
-    pub(crate) init: ClusterInitArgs,
-    /// The same as berth cluster token --rotate
-    #[arg(long)]
-    pub(crate) new_token: bool,
-    /// The same as berth cluster rotate-ca
-    #[arg(long)]
-    pub(crate) new_authority: bool,
 }
 
 /// Flags of a new cluster.

@@ -1,8 +1,6 @@
-//! `berth cluster`: creates a cluster, and manages its token, CA and settings. `up` combines these steps.
+//! `berth cluster`: creates a cluster, and manages its token, CA and settings.
 
 mod alerts;
-
-use std::path::Path;
 
 use berth_sdk::EngineClient;
 use berth_wire::alerts::{ALERTS_PATH, AlertStatus};
@@ -15,22 +13,14 @@ use tokio::time::timeout;
 
 use super::{DOCKER_HOST_HINT, NETWORK_REPORT_TIMEOUT, backup_setting, https_setting, no_cluster_failure};
 use crate::args::{
-    AlertSettingFlags, BackupSettingFlags, ClusterAction, ClusterInitArgs, ClusterSettingFlags, HostsUpArgs,
-    NetworkModeName, Output, StrategyName,
+    AlertSettingFlags, BackupSettingFlags, ClusterAction, ClusterInitArgs, ClusterSettingFlags, NetworkModeName,
+    Output, StrategyName,
 };
 use crate::docker::cluster_network;
 use crate::documents;
 use crate::exit::{Failure, Outcome};
 use crate::remedies;
 use crate::terminal::{eprint_message, print_line};
-
-/// If one of these files is present, `berth up` was probably meant to be `berth compose up`.
-const COMPOSE_FILES: [&str; 4] = [
-    "compose.yaml",
-    "compose.yml",
-    "docker-compose.yaml",
-    "docker-compose.yml",
-];
 
 pub(super) async fn run(engine: &EngineClient, action: ClusterAction, output: Output) -> Outcome {
     let outcome = match action {
@@ -61,27 +51,6 @@ pub(super) async fn run(engine: &EngineClient, action: ClusterAction, output: Ou
         }
     }
     outcome
-}
-
-/// Ignores `--output`, because scripts read its text.
-pub(super) async fn up(engine: &EngineClient, args: &HostsUpArgs) -> Outcome {
-    let hosts = engine.hosts().await.unwrap_or_default();
-    reject_address_change(&hosts, &args.init.advertise_addr)?;
-    if args.new_authority {
-        replace_authority(engine).await?;
-    } else if hosts.is_empty() {
-        if let Some(file) = COMPOSE_FILES.iter().find(|file| Path::new(file).exists()) {
-            return Err(Failure::usage(message!(
-                "`berth up` makes this host the first of a cluster. To start what is in {file}: {}. If you mean the \
-                 cluster: {}",
-                Remedy::new("berth compose up"),
-                remedies::init_cluster()
-            )));
-        }
-        return create(engine, &args.init, Output::Text).await;
-    }
-    set(engine, &args.init.settings).await?;
-    print_join_command(engine, args.new_token, Output::Text).await
 }
 
 async fn init(engine: &EngineClient, args: &ClusterInitArgs, output: Output) -> Outcome {
@@ -229,11 +198,6 @@ async fn configure_logs(engine: &EngineClient, options: Option<LogOptions>) -> R
     let Some(options) = options else { return Ok(()) };
     documents::post::<()>(engine, "/berth/logging", &options).await?;
     eprint_message("new containers and tasks get these log options; existing ones keep theirs");
-    for row in engine.hosts().await.unwrap_or_default() {
-        if !row.host.supports(log_options::ATTRIBUTE) {
-            eprint_message(format!("warning: {} ignores them until it is upgraded", row.host.name));
-        }
-    }
     Ok(())
 }
 

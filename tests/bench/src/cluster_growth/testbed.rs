@@ -29,7 +29,7 @@ impl Testbed {
     }
 
     pub(super) fn grow_to(&mut self, count: u8) -> anyhow::Result<()> {
-        let command = self.hosts.run_berth(0, &["up"]).ok().to_owned();
+        let command = self.hosts.join_command(0).ok().to_owned();
         let join: Vec<&str> = command.split_whitespace().skip(1).collect();
         while self.joined < count {
             let output = self.hosts.run_berth(self.joined, &join);

@@ -48,6 +48,7 @@ const COMMAND_SUGGESTIONS: &[(&str, Suggestion)] = &[
     ("networks", Instead("network ls")),
     ("prune", Instead("system prune")),
     ("df", Instead("system df")),
+    ("up", Instead("compose up --detach")),
     ("down", Instead("compose down")),
     ("docker-compose", Instead("compose up")),
     ("stack", Docker("deploy -c FILE NAME")),
@@ -148,9 +149,6 @@ const FLAG_SUGGESTIONS: [(&str, &str, &str); 14] = [
     ("watch", "--prefix", "watch --forever --recursive KEY"),
     ("watch", "--rev", "watch --after-index INDEX KEY"),
     ("set", "--lease", "set KEY VALUE --ttl SECONDS"),
-    ("up", "-d", "compose up --detach"),
-    ("up", "--detach", "compose up --detach"),
-    ("up", "--build", "compose up --detach --build"),
     ("", "--write-out", "--output json COMMAND"),
     ("", "-w", "--output json COMMAND"),
 ];
