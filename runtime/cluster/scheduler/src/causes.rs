@@ -45,6 +45,7 @@ macro_rules! causes {
 mod backups;
 mod cluster;
 mod containers;
+mod documents;
 mod drains;
 mod https;
 mod input;
@@ -77,6 +78,7 @@ use berth_wire::message::{Fragment, Message};
 pub(crate) use backups::{BackupCause, NotSaving, failing_backups};
 pub(crate) use cluster::{Ability, ClusterCause, Excess};
 pub(crate) use containers::ContainerCause;
+pub(crate) use documents::DocumentCause;
 pub(crate) use drains::{DrainCause, RestoreFailure, UNLISTED_VOLUMES};
 pub(crate) use https::HttpsCause;
 pub(crate) use input::{ConstraintFault, InputCause, asked_for};

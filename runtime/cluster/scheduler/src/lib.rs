@@ -70,6 +70,7 @@ pub use model::{
     Stored, StoredHostSettings, StoredStatus, UploadedArchive, keys, peer_port,
 };
 pub use model::{Changes, FORMER_IDS_ATTRIBUTE, KEPT_LABELS, budget, former_ids};
+pub use model::{DocumentError, Scope, UnreadableDocument};
 pub use placement::reservations_by_host;
 pub use restore::{restore_warnings, writes_after_restore};
 pub use scheduler::Scheduler;

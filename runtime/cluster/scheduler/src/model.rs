@@ -22,6 +22,7 @@ pub(crate) mod services;
 pub(crate) mod sizes;
 pub(crate) mod slot_volumes;
 mod state;
+mod unreadable;
 pub(crate) mod volumes;
 mod writes;
 
@@ -35,4 +36,5 @@ pub use former_ids::{FORMER_IDS_ATTRIBUTE, former_ids};
 pub use rule::{Rule, RuleError};
 pub use state::{Container, ContainerState, State, Stored};
 use state::{insert_or_remove, parse_document};
+pub use unreadable::{DocumentError, Scope, UnreadableDocument};
 pub(crate) use writes::{MAX_EVICTIONS, TransactionBuilder, to_json};

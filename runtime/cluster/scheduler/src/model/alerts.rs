@@ -17,7 +17,7 @@ use berth_wire::problems::{Problem, ProblemKind, Severity, Subject};
 use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
 
-use super::{Stored, insert_or_remove, keys, parse_document, to_json};
+use super::{DocumentError, Stored, insert_or_remove, keys, parse_document, to_json};
 
 /// What the receiver has learnt of a problem.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -154,18 +154,24 @@ pub struct AlertState {
 
 impl AlertState {
     /// Applies a change of the key `kind/name`. Returns whether that is one of these documents.
-    pub(super) fn apply(&mut self, kind: &str, name: &str, value: Option<&str>, index: u64) -> bool {
+    pub(super) fn apply(
+        &mut self,
+        kind: &str,
+        name: &str,
+        value: Option<&str>,
+        index: u64,
+    ) -> Result<bool, DocumentError> {
         match (kind, name.split_once('/').unwrap_or((name, ""))) {
-            ("problems", _) => insert_or_remove(&mut self.records, name.to_owned(), parse_document(value, index)),
-            ("alerts", ("setting", "")) => self.setting = parse_document(value, index),
-            ("alerts", ("notify", "")) => self.notify = parse_document(value, index),
-            ("alerts", ("heartbeat", "")) => self.heartbeat = parse_document(value, index),
+            ("problems", _) => insert_or_remove(&mut self.records, name.to_owned(), parse_document(value, index)?),
+            ("alerts", ("setting", "")) => self.setting = parse_document(value, index)?,
+            ("alerts", ("notify", "")) => self.notify = parse_document(value, index)?,
+            ("alerts", ("heartbeat", "")) => self.heartbeat = parse_document(value, index)?,
             ("alerts", ("messages", id)) => {
-                insert_or_remove(&mut self.messages, id.to_owned(), parse_document(value, index));
+                insert_or_remove(&mut self.messages, id.to_owned(), parse_document(value, index)?);
             }
-            _ => return false,
+            _ => return Ok(false),
         }
-        true
+        Ok(true)
     }
 
     /// The recorded beginning of a problem that has not ended, in Unix seconds.

@@ -17,7 +17,7 @@ use std::sync::LazyLock;
 use berth_wire::ids::CopyId;
 use imbl::{OrdMap, OrdSet};
 
-use crate::model::{Stored, insert_or_remove, keys, parse_document};
+use crate::model::{DocumentError, Stored, insert_or_remove, keys, parse_document};
 pub use berth_wire::backups::{BackupMode, BackupSuccess, CLUSTER, Keep, Policy};
 pub use records::*;
 pub use setting::*;
@@ -60,16 +60,16 @@ pub fn record_key(copy: &CopyId) -> String {
 
 impl BackupState {
     /// Applies a change of the document `name`. Returns whether it can affect scheduling.
-    pub(crate) fn apply(&mut self, name: &str, value: Option<&str>, index: u64) -> bool {
+    pub(crate) fn apply(&mut self, name: &str, value: Option<&str>, index: u64) -> Result<bool, DocumentError> {
         let (kind, id) = name.split_once('/').unwrap_or((name, ""));
         match kind {
-            "setting" => self.setting = parse_document(value, index),
-            "maintenance" => self.maintenance = parse_document(value, index),
-            "policies" => insert_or_remove(&mut self.policies, id.to_owned(), parse_document(value, index)),
-            "records" => return self.set_record(&CopyId::new(id), parse_document(value, index)),
-            _ => return false,
+            "setting" => self.setting = parse_document(value, index)?,
+            "maintenance" => self.maintenance = parse_document(value, index)?,
+            "policies" => insert_or_remove(&mut self.policies, id.to_owned(), parse_document(value, index)?),
+            "records" => return Ok(self.set_record(&CopyId::new(id), parse_document(value, index)?)),
+            _ => return Ok(false),
         }
-        true
+        Ok(true)
     }
 
     /// Returns false for a further result of the same copy on the same host.

@@ -24,7 +24,7 @@ use serde::{Deserialize, Serialize};
 use super::keys::document_key;
 use super::network::HttpsEndpoint;
 use super::services::{Secret, SecretKind, Service};
-use super::{State, Stored, insert_or_remove, parse_document};
+use super::{DocumentError, State, Stored, insert_or_remove, parse_document};
 
 /// A name, and the paths below it.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -254,16 +254,22 @@ pub struct HttpsState {
 
 impl HttpsState {
     /// Applies a change of the key `kind/name`. Returns whether that is one of these documents.
-    pub(super) fn apply(&mut self, kind: &str, name: &str, value: Option<&str>, index: u64) -> bool {
+    pub(super) fn apply(
+        &mut self,
+        kind: &str,
+        name: &str,
+        value: Option<&str>,
+        index: u64,
+    ) -> Result<bool, DocumentError> {
         match kind {
-            "https-setting" => self.setting = parse_document(value, index),
-            "https-account" => self.account = parse_document(value, index),
-            "https-orders" => self.orders = parse_document(value, index),
-            "https-names" => insert_or_remove(&mut self.names, name.to_owned(), parse_document(value, index)),
-            "https-hosts" => insert_or_remove(&mut self.hosts, HostId::new(name), parse_document(value, index)),
-            _ => return false,
+            "https-setting" => self.setting = parse_document(value, index)?,
+            "https-account" => self.account = parse_document(value, index)?,
+            "https-orders" => self.orders = parse_document(value, index)?,
+            "https-names" => insert_or_remove(&mut self.names, name.to_owned(), parse_document(value, index)?),
+            "https-hosts" => insert_or_remove(&mut self.hosts, HostId::new(name), parse_document(value, index)?),
+            _ => return Ok(false),
         }
-        true
+        Ok(true)
     }
 
     /// Whether the host has found that its task does not listen there.

@@ -13,7 +13,7 @@ use serde::de::{DeserializeOwned, IgnoredAny};
 use serde::{Deserialize, Serialize};
 
 use self::claim_index::ClaimIndex;
-use crate::model::{Stored, insert_or_remove, parse_document};
+use crate::model::{DocumentError, Stored, insert_or_remove, parse_document};
 
 /// The overlay addresses in an engine's records, by container ID.
 pub type Attachments = BTreeMap<ContainerId, Vec<LocalAttachment>>;
@@ -194,7 +194,12 @@ pub struct NetworkState {
     pub(crate) membership: Option<Stored<()>>,
 }
 
-fn apply_entry<K, T>(map: &mut OrdMap<K, Stored<T>>, name: &str, value: Option<&str>, index: u64)
+fn apply_entry<K, T>(
+    map: &mut OrdMap<K, Stored<T>>,
+    name: &str,
+    value: Option<&str>,
+    index: u64,
+) -> Result<(), DocumentError>
 where
     K: FromStr + Ord + Clone,
     T: DeserializeOwned,
@@ -202,21 +207,28 @@ where
     if name.is_empty() {
         map.clear();
     } else if let Ok(key) = name.parse() {
-        insert_or_remove(map, key, parse_document(value, index));
+        insert_or_remove(map, key, parse_document(value, index)?);
     }
+    Ok(())
 }
 
 impl NetworkState {
     /// Applies a change of the key `kind/name`, except a claim. Returns whether that is one of the network's keys.
-    pub(crate) fn apply(&mut self, kind: &str, name: &str, value: Option<&str>, index: u64) -> bool {
+    pub(crate) fn apply(
+        &mut self,
+        kind: &str,
+        name: &str,
+        value: Option<&str>,
+        index: u64,
+    ) -> Result<bool, DocumentError> {
         match kind {
-            "network" => self.setting = parse_document(value, index),
-            "tunnels" => apply_entry(&mut self.tunnels, name, value, index),
-            "networks" => apply_entry(&mut self.overlays, name, value, index),
-            "network-claims" => apply_entry(&mut self.claim_guards, name, value, index),
-            _ => return false,
+            "network" => self.setting = parse_document(value, index)?,
+            "tunnels" => apply_entry(&mut self.tunnels, name, value, index)?,
+            "networks" => apply_entry(&mut self.overlays, name, value, index)?,
+            "network-claims" => apply_entry(&mut self.claim_guards, name, value, index)?,
+            _ => return Ok(false),
         }
-        true
+        Ok(true)
     }
 
     /// How traffic crosses hosts.

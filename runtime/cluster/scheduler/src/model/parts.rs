@@ -22,7 +22,7 @@ use imbl::OrdMap;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use crate::model::{Stored, insert_or_remove};
+use crate::model::{DocumentError, Stored, insert_or_remove};
 
 pub(crate) use layout::{Layout, start_splitting};
 
@@ -74,14 +74,15 @@ fn hash(name: &str, text: &str) -> u64 {
 #[derive(Debug)]
 struct Entry<V> {
     hash: u64,
-    /// `None` if this version cannot parse it.
-    parsed: Option<Arc<V>>,
+    parsed: Result<Arc<V>, DocumentError>,
 }
 
 fn parse_entry<V: DeserializeOwned>(name: &str, text: Option<&str>, index: u64) -> Option<Stored<Entry<V>>> {
     let value = Arc::new(Entry {
         hash: hash(name, text?),
-        parsed: berth_wire::json::from_str(text?).ok().map(Arc::new),
+        parsed: berth_wire::json::from_str(text?)
+            .map(Arc::new)
+            .map_err(DocumentError::from),
     });
     Some(Stored { index, value })
 }
@@ -125,19 +126,31 @@ impl<T: Divisible> Keys<T> {
     }
 
     fn expected_checksum(&self) -> Option<u64> {
-        self.head.as_ref()?.parsed.as_ref()?.checksum
+        self.head.as_ref()?.parsed.as_ref().ok()?.checksum
+    }
+
+    /// Why the key that a change has set cannot be parsed.
+    fn error_in(&self, part: Option<&str>) -> Option<&DocumentError> {
+        match part {
+            None => self.whole.as_ref()?.parsed.as_ref().err(),
+            Some(HEAD) => self.head.as_ref()?.parsed.as_ref().err(),
+            Some(name) => self.parts.get(name)?.parsed.as_ref().err(),
+        }
     }
 
     fn document(&self) -> Option<Stored<T>> {
         if let Some(whole) = &self.whole {
             let index = whole.index;
-            let value = whole.parsed.clone()?;
+            let value = whole.parsed.clone().ok()?;
             return Some(Stored { index, value });
         }
         let head = self.head.as_ref().filter(|_| self.expected_checksum().is_some())?;
-        let parts = self.parts.values().filter_map(|part| part.parsed.as_deref().cloned());
+        let parts = self
+            .parts
+            .values()
+            .filter_map(|part| part.parsed.as_deref().ok().cloned());
         let index = head.index;
-        let value = Arc::new(join(&head.parsed.as_ref()?.fields, parts));
+        let value = Arc::new(join(&head.parsed.as_ref().ok()?.fields, parts));
         Some(Stored { index, value })
     }
 }
@@ -157,8 +170,9 @@ struct KeyChange<'a> {
 }
 
 impl<T: Divisible> Documents<T> {
-    /// Returns the document's keys if readers should now see what they hold.
-    fn apply(&mut self, change: KeyChange<'_>) -> Option<Keys<T>> {
+    /// Returns the document's keys if readers should now see what they hold. An unreadable key is kept too, so that its
+    /// writer can replace it.
+    fn apply(&mut self, change: KeyChange<'_>) -> Result<Option<Keys<T>>, DocumentError> {
         let KeyChange { id, part, text, index } = change;
         let mut keys = self.0.remove(id).unwrap_or_default();
         match part {
@@ -170,11 +184,15 @@ impl<T: Divisible> Documents<T> {
         if keys.whole.is_some() || keys.has_directory() {
             self.0.insert(id.to_owned(), keys.clone());
         }
+        if let Some(error) = keys.error_in(part) {
+            return Err(error.clone());
+        }
+
         let is_visible = match (&keys.whole, keys.expected_checksum()) {
             (Some(_), _) => part.is_none(),
-            (None, Some(expected)) => expected == keys.checksum,
+            (None, Some(expected)) => expected == keys.checksum && keys.parts.values().all(|part| part.parsed.is_ok()),
             (None, None) => matches!(part, None | Some("" | HEAD)),
         };
-        is_visible.then_some(keys)
+        Ok(is_visible.then_some(keys))
     }
 }

@@ -7,7 +7,7 @@
 use std::ops::Deref;
 use std::sync::Arc;
 
-use berth_wire::cluster::{Availability, DIRECTORY, HostDocument, Strategy};
+use berth_wire::cluster::{Availability, HostDocument, Strategy};
 use berth_wire::docker::ContainerSummary;
 use berth_wire::grants::Grant;
 use berth_wire::ids::{ContainerId, HostId};
@@ -25,6 +25,7 @@ use crate::model::restores::Restores;
 use crate::model::services::ServiceState;
 use crate::model::sizes::DocumentSizes;
 use crate::model::slot_volumes::SlotVolumes;
+use crate::model::unreadable::{DocumentError, UnreadableDocument, name_of};
 use crate::model::volumes::{VolumeDrain, VolumeMove};
 use crate::model::{
     ContainerReport, ContainerStatus, Eviction, Feature, Handover, Health, HostFaults, LEASE_DAEMON_STOPPED, MoveOrder,
@@ -355,13 +356,19 @@ pub struct State {
     pub https: HttpsState,
     /// The records of problems, and their alerts.
     pub alerts: AlertState,
+    /// The documents that cannot be parsed, by their key below the cluster's directory.
+    pub unreadable: OrdMap<String, Stored<UnreadableDocument>>,
     pub(crate) layout: Layout,
 }
 
-/// Parses a document. One that cannot be parsed, such as a newer Berth version's format, is treated as missing.
-pub(crate) fn parse_document<T: DeserializeOwned>(value: Option<&str>, index: u64) -> Option<Stored<T>> {
-    let value = Arc::new(berth_wire::json::from_str(value?).ok()?);
-    Some(Stored { index, value })
+/// Parses a document; `None` if its key was deleted.
+pub(crate) fn parse_document<T: DeserializeOwned>(
+    value: Option<&str>,
+    index: u64,
+) -> Result<Option<Stored<T>>, DocumentError> {
+    let Some(text) = value else { return Ok(None) };
+    let value = Arc::new(berth_wire::json::from_str(text)?);
+    Ok(Some(Stored { index, value }))
 }
 
 pub(crate) fn insert_or_remove<K: Ord + Clone, V: Clone>(map: &mut OrdMap<K, V>, key: K, value: Option<V>) {
@@ -373,26 +380,31 @@ pub(crate) fn insert_or_remove<K: Ord + Clone, V: Clone>(map: &mut OrdMap<K, V>,
 
 impl State {
     /// Applies a store change. A `None` value deletes the key, or the directory and its contents.
-    ///
-    /// A change raises `version` if it can affect scheduling or the network. The arms for other keys return early.
+    /// A value that cannot be parsed goes to `unreadable`, and leaves the document's last version in place.
     pub fn apply(&mut self, key: &str, value: Option<&str>, index: u64) {
         self.index = self.index.max(index);
-        let Some(name) = key.strip_prefix(DIRECTORY).and_then(|rest| rest.strip_prefix('/')) else {
-            return;
-        };
+        let Some(name) = name_of(key) else { return };
         self.sizes.apply(name, value);
 
+        match self.apply_document(name, value, index) {
+            Ok(()) => self.forget_unreadable(name),
+            Err(error) => self.note_unreadable(name, value.unwrap_or_default(), error, index),
+        }
+    }
+
+    /// A change raises `version` if it can affect scheduling or the network. The arms for other keys return early.
+    fn apply_document(&mut self, name: &str, value: Option<&str>, index: u64) -> Result<(), DocumentError> {
         let (kind, rest) = name.split_once('/').unwrap_or((name, ""));
         let host = || HostId::new(rest);
         match kind {
             "status" | "balancers" | "slot-volumes" | "parts" => {
-                let affects_scheduling = self.apply_divisible(name, value, index);
+                let affects_scheduling = self.apply_divisible(name, value, index)?;
                 if !affects_scheduling {
-                    return;
+                    return Ok(());
                 }
             }
             "hosts" => {
-                let document = parse_document(value, index).map(|stored| stored.value);
+                let document = parse_document(value, index)?.map(|stored| stored.value);
                 insert_or_remove(&mut self.hosts, host(), document);
                 self.note_host_versions();
             }
@@ -402,54 +414,60 @@ impl State {
                 let stored = value.map(|value| Stored { index, value });
                 insert_or_remove(&mut self.registrations, host(), stored);
             }
-            "access" => return insert_or_remove(&mut self.grants, rest.to_owned(), parse_document(value, index)),
-            "faults" => insert_or_remove(&mut self.faults, host(), parse_document(value, index)),
-            "settings" => insert_or_remove(&mut self.settings, host(), parse_document(value, index)),
-            "strategy" => self.strategy = parse_document(value, index).map(|stored| *stored).unwrap_or_default(),
-            "log-options" => self.log_options = parse_document(value, index),
-            "scheduler" => self.scheduler = parse_document(value, index),
-            "containers" => self.apply_to_container(rest, value, index),
+            "access" => {
+                insert_or_remove(&mut self.grants, rest.to_owned(), parse_document(value, index)?);
+                return Ok(());
+            }
+            "faults" => insert_or_remove(&mut self.faults, host(), parse_document(value, index)?),
+            "settings" => insert_or_remove(&mut self.settings, host(), parse_document(value, index)?),
+            "strategy" => self.strategy = parse_document(value, index)?.map(|stored| *stored).unwrap_or_default(),
+            "log-options" => self.log_options = parse_document(value, index)?,
+            "scheduler" => self.scheduler = parse_document(value, index)?,
+            "containers" => self.apply_to_container(rest, value, index)?,
             "addresses" => {
-                if !self.apply_claim(rest, value, index) {
+                if !self.apply_claim(rest, value, index)? {
                     self.keep_scheduling_version();
                 }
             }
             "evictions" => {
                 if let Some((host, id)) = rest.split_once('.') {
                     let key = (HostId::new(host), ContainerId::new(id));
-                    insert_or_remove(&mut self.evictions, key, parse_document(value, index));
+                    insert_or_remove(&mut self.evictions, key, parse_document(value, index)?);
                 }
             }
-            "volume-moves" => insert_or_remove(&mut self.volume_moves, host(), parse_document(value, index)),
-            "volume-drains" => insert_or_remove(&mut self.volume_drains, host(), parse_document(value, index)),
-            "backups" if self.backups.apply(rest, value, index) => {}
-            "volume-restores" => self.restores.apply(rest.to_owned(), parse_document(value, index)),
+            "volume-moves" => insert_or_remove(&mut self.volume_moves, host(), parse_document(value, index)?),
+            "volume-drains" => insert_or_remove(&mut self.volume_drains, host(), parse_document(value, index)?),
+            "backups" if self.backups.apply(rest, value, index)? => {}
+            "volume-restores" => self.restores.apply(rest.to_owned(), parse_document(value, index)?),
             "refusals" => {
                 let id = ContainerId::new(rest);
-                insert_or_remove(&mut self.rejections, id, parse_document(value, index));
+                insert_or_remove(&mut self.rejections, id, parse_document(value, index)?);
             }
             "names" => insert_or_remove(&mut self.claimed_names, rest.to_owned(), value.map(drop)),
             "restored" => insert_or_remove(&mut self.restored, host(), value.map(drop)),
             "membership" => {
                 self.network.membership = value.map(|_| Arc::new(())).map(|value| Stored { index, value });
-                return;
+                return Ok(());
             }
             // Each of these parts of the state returns whether the key is one of its own, and has then applied the
             // change.
-            _ if self.https.apply(kind, rest, value, index) || self.alerts.apply(kind, rest, value, index) => return,
-            _ if self.network.apply(kind, rest, value, index) => {
+            _ if self.https.apply(kind, rest, value, index)? || self.alerts.apply(kind, rest, value, index)? => {
+                return Ok(());
+            }
+            _ if self.network.apply(kind, rest, value, index)? => {
                 if kind == "network-claims" {
                     self.keep_scheduling_version();
                 }
             }
-            _ if self.services.apply(kind, rest, value, index) => {}
+            _ if self.services.apply(kind, rest, value, index)? => {}
             _ => match Feature::guarded_by(name) {
-                Some(feature) => insert_or_remove(&mut self.guards, feature, parse_document(value, index)),
-                None => return,
+                Some(feature) => insert_or_remove(&mut self.guards, feature, parse_document(value, index)?),
+                None => return Ok(()),
             },
         }
 
         self.version += 1;
+        Ok(())
     }
 
     /// Like `version`, but unchanged by address claims that neither the scheduler nor an agent reads.
@@ -463,26 +481,28 @@ impl State {
         self.address_versions = (self.scheduling_version(), self.version + 1);
     }
 
-    fn apply_to_container(&mut self, path: &str, value: Option<&str>, index: u64) {
+    fn apply_to_container(&mut self, path: &str, value: Option<&str>, index: u64) -> Result<(), DocumentError> {
         let Some((id, document)) = path.split_once('/') else {
             self.containers.remove(path);
-            return self.index_placement(&ContainerId::new(path));
+            self.index_placement(&ContainerId::new(path));
+            return Ok(());
         };
 
         let id = ContainerId::new(id);
         let container = self.containers.entry(id.clone()).or_default();
         match document {
-            "request" => container.request = parse_document(value, index),
-            "place" => container.placement = parse_document(value, index),
-            "plan" => container.plan = parse_document(value, index),
-            "report" => container.report = parse_document(value, index),
-            "failure" => container.failure = parse_document(value, index),
-            "handover" => container.handover = parse_document(value, index),
-            "uploads" => container.uploads = parse_document(value, index),
-            "order" => container.order = parse_document(value, index),
+            "request" => container.request = parse_document(value, index)?,
+            "place" => container.placement = parse_document(value, index)?,
+            "plan" => container.plan = parse_document(value, index)?,
+            "report" => container.report = parse_document(value, index)?,
+            "failure" => container.failure = parse_document(value, index)?,
+            "handover" => container.handover = parse_document(value, index)?,
+            "uploads" => container.uploads = parse_document(value, index)?,
+            "order" => container.order = parse_document(value, index)?,
             _ => {}
         }
         self.index_placement(&id);
+        Ok(())
     }
 
     /// The host has no lease, or does not belong to the cluster any more.
@@ -550,13 +570,15 @@ impl State {
         Some(ContainerCause::WaitsForStart { host_name }.into())
     }
 
-    /// Whether the host is active, paused or drained.
+    /// Whether the host is active, paused or drained. One whose settings are unknown gets nothing new, and loses nothing.
     #[must_use]
     pub fn availability(&self, host: &HostId) -> Availability {
-        self.settings
-            .get(host)
-            .map(|settings| settings.host.availability)
-            .unwrap_or_default()
+        let is_unreadable = || !self.unreadable.is_empty() && self.unreadable.contains_key(&format!("settings/{host}"));
+        match self.settings.get(host) {
+            Some(settings) => settings.host.availability,
+            None if is_unreadable() => Availability::Pause,
+            None => Availability::default(),
+        }
     }
 
     /// The store index at which an operator last set the host to active, paused or drained. Repeating `drain`

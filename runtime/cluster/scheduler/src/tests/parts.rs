@@ -194,12 +194,8 @@ fn interrupted_conversion_survives_a_restore_and_a_removal_leaves_no_key() {
 #[test]
 fn stored_format_is_read() {
     let mut state = State::default();
-    let head = r#"{"checksum":12390057853511779013,"fields":{"memory_free":7}}"#;
-    for (name, text) in [
-        ("head", head),
-        ("volume-data", r#"{"volume":"data"}"#),
-        ("x", r#"{"later":1}"#),
-    ] {
+    let head = r#"{"checksum":2149805649473146519,"fields":{"memory_free":7}}"#;
+    for (name, text) in [("head", head), ("volume-data", r#"{"volume":"data"}"#)] {
         assert!(state.status.is_empty());
         state.apply(&format!("/_berth/cluster/parts/status/a/{name}"), Some(text), 1);
     }

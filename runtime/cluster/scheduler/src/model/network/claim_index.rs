@@ -7,7 +7,7 @@ use berth_wire::ids::{ContainerId, HostId, ServiceId};
 use berth_wire::network::SharedMap;
 
 use super::{Claim, NetworkState};
-use crate::model::{Container, State, Stored, parse_document};
+use crate::model::{Container, DocumentError, State, Stored, parse_document};
 
 type Addresses = SharedMap<Ipv4Addr, ()>;
 
@@ -74,16 +74,16 @@ impl NetworkState {
 impl State {
     /// Applies a change of the key `addresses/name`. Returns whether it can affect the scheduler, which reads only
     /// virtual addresses and the claims of running containers without a placement and of hosts that are gone.
-    pub(crate) fn apply_claim(&mut self, name: &str, value: Option<&str>, index: u64) -> bool {
+    pub(crate) fn apply_claim(&mut self, name: &str, value: Option<&str>, index: u64) -> Result<bool, DocumentError> {
         if name.is_empty() {
             (self.network.claims, self.network.index) = Default::default();
-            return true;
+            return Ok(true);
         }
         let Ok(address) = name.parse::<Ipv4Addr>() else {
-            return false;
+            return Ok(false);
         };
         let old = self.network.claims.get(&address).cloned();
-        let new = parse_document(value, index);
+        let new = parse_document(value, index)?;
         self.network.claims.set(address, new.clone());
         let mut affects_scheduler = false;
         for (claim, exists) in [(old, false), (new, true)] {
@@ -96,7 +96,7 @@ impl State {
                 || claim.running && claim.generation == 0
                 || claim.host.as_ref().is_none_or(|host| self.is_host_gone(host));
         }
-        affects_scheduler
+        Ok(affects_scheduler)
     }
 
     /// Call this after a container's placement or one of its claims has changed.

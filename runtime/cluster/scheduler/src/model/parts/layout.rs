@@ -8,7 +8,7 @@ use berth_wire::transaction::{Transaction, Write};
 use super::{Divisible, Documents, KeyChange};
 use crate::model::network::Balancer;
 use crate::model::slot_volumes::SlotVolumes;
-use crate::model::{Feature, State, StoredStatus, TransactionBuilder, insert_or_remove, keys};
+use crate::model::{DocumentError, Feature, State, StoredStatus, TransactionBuilder, insert_or_remove, keys};
 
 /// The keys behind the divisible documents. Only their writers need them.
 #[derive(Debug, Clone, Default)]
@@ -66,30 +66,35 @@ impl State {
     }
 
     /// Applies a change of `KIND/ID` or below `parts`. Returns whether it can affect scheduling or the network.
-    pub(crate) fn apply_divisible(&mut self, name: &str, text: Option<&str>, index: u64) -> bool {
+    pub(crate) fn apply_divisible(
+        &mut self,
+        name: &str,
+        text: Option<&str>,
+        index: u64,
+    ) -> Result<bool, DocumentError> {
         let in_parts = name.strip_prefix("parts/");
         let mut segments = in_parts.unwrap_or(name).splitn(3, '/');
         let [kind, id, part] = [(); 3].map(|()| segments.next().unwrap_or_default());
         let part = in_parts.and(Some(part));
         let change = KeyChange { id, part, text, index };
         if kind == StoredStatus::KIND
-            && let Some(stored) = self.layout.status.apply(change)
+            && let Some(stored) = self.layout.status.apply(change)?
         {
-            return self.set_status(HostId::new(id), stored.document().map(|status| status.value));
+            return Ok(self.set_status(HostId::new(id), stored.document().map(|status| status.value)));
         }
         if kind == Balancer::KIND
-            && let Some(stored) = self.layout.balancers.apply(change)
+            && let Some(stored) = self.layout.balancers.apply(change)?
         {
             insert_or_remove(&mut self.network.balancers, ServiceId::new(id), stored.document());
-            return true;
+            return Ok(true);
         }
         if kind == SlotVolumes::KIND
-            && let Some(stored) = self.layout.slot_volumes.apply(change)
+            && let Some(stored) = self.layout.slot_volumes.apply(change)?
         {
             insert_or_remove(&mut self.slot_volumes, HostId::new(id), stored.document());
-            return true;
+            return Ok(true);
         }
-        false
+        Ok(false)
     }
 
     fn set_status(&mut self, host: HostId, status: Option<Arc<StoredStatus>>) -> bool {

@@ -23,7 +23,7 @@ fn escaped_len(text: &str) -> usize {
 
 /// The text of `wanted`, unless the key has it. The hash covers values that parse to something slightly different.
 fn changed_text<V: PartialEq + Serialize>(name: &str, stored: Option<&Stored<Entry<V>>>, wanted: &V) -> Option<String> {
-    if stored.is_some_and(|stored| stored.parsed.as_deref() == Some(wanted)) {
+    if stored.is_some_and(|stored| stored.parsed.as_deref() == Ok(wanted)) {
         return None;
     }
     Some(to_json(wanted)).filter(|text| stored.is_none_or(|stored| stored.hash != hash(name, text)))

@@ -14,7 +14,7 @@ use super::protection::Protection;
 use super::releases::{History, ReleasedService};
 use crate::model::https::VacatedRoute;
 use crate::model::volumes::local_volumes;
-use crate::model::{CommandError, MoveOrder, State, Stored, insert_or_remove, parse_document};
+use crate::model::{CommandError, DocumentError, MoveOrder, State, Stored, insert_or_remove, parse_document};
 
 /// The documents under [`super::keys`].
 #[derive(Debug, Clone, Default)]
@@ -118,14 +118,20 @@ impl Task {
 
 impl ServiceState {
     /// Applies a change of the key `kind/name`. Returns whether that is one of the services' keys.
-    pub(crate) fn apply(&mut self, kind: &str, name: &str, value: Option<&str>, index: u64) -> bool {
+    pub(crate) fn apply(
+        &mut self,
+        kind: &str,
+        name: &str,
+        value: Option<&str>,
+        index: u64,
+    ) -> Result<bool, DocumentError> {
         let id = name.split_once('/').map_or(name, |(id, _)| id);
         let service = self.all.get(id).cloned();
         let revision = self.revisions.get(id).cloned();
         let task = self.tasks.get(id).cloned();
 
         // The index needs each document from before and after the change.
-        let is_known = self.apply_document(kind, name, value, index);
+        let is_known = self.apply_document(kind, name, value, index)?;
         match kind {
             "services" => self
                 .index
@@ -138,42 +144,50 @@ impl ServiceState {
                 .update_task(&TaskId::new(id), old_and_new(task.as_ref(), self.tasks.get(id))),
             _ => {}
         }
-        is_known
+        Ok(is_known)
     }
 
     /// Like [`Self::apply`], but updates only the index of releases. A change of a task's or a stack's directory is its
     /// deletion.
-    fn apply_document(&mut self, kind: &str, name: &str, value: Option<&str>, index: u64) -> bool {
+    fn apply_document(
+        &mut self,
+        kind: &str,
+        name: &str,
+        value: Option<&str>,
+        index: u64,
+    ) -> Result<bool, DocumentError> {
         let (id, document) = name.split_once('/').unwrap_or((name, ""));
         match (kind, document) {
-            ("services", "") => insert_or_remove(&mut self.all, ServiceId::new(id), parse_document(value, index)),
+            ("services", "") => insert_or_remove(&mut self.all, ServiceId::new(id), parse_document(value, index)?),
             ("service-revisions", "") => {
-                insert_or_remove(&mut self.revisions, id.to_owned(), parse_revision(value, index))
+                insert_or_remove(&mut self.revisions, id.to_owned(), parse_revision(value, index)?)
             }
             ("service-status", "") => {
-                insert_or_remove(&mut self.statuses, ServiceId::new(id), parse_document(value, index))
+                insert_or_remove(&mut self.statuses, ServiceId::new(id), parse_document(value, index)?)
             }
 
-            ("tasks", "task") => insert_or_remove(&mut self.tasks, TaskId::new(id), parse_document(value, index)),
-            ("tasks", "report") => insert_or_remove(&mut self.reports, TaskId::new(id), parse_document(value, index)),
-            ("tasks", "order") => insert_or_remove(&mut self.orders, TaskId::new(id), parse_document(value, index)),
+            ("tasks", "task") => insert_or_remove(&mut self.tasks, TaskId::new(id), parse_document(value, index)?),
+            ("tasks", "report") => insert_or_remove(&mut self.reports, TaskId::new(id), parse_document(value, index)?),
+            ("tasks", "order") => insert_or_remove(&mut self.orders, TaskId::new(id), parse_document(value, index)?),
             ("tasks", "") => {
                 self.orders.remove(id);
                 self.tasks.remove(id);
                 self.reports.remove(id);
             }
 
-            ("binds", "") => insert_or_remove(&mut self.binds, id.to_owned(), parse_document(value, index)),
+            ("binds", "") => insert_or_remove(&mut self.binds, id.to_owned(), parse_document(value, index)?),
             ("service-protections", "") => {
-                insert_or_remove(&mut self.protections, id.to_owned(), parse_document(value, index))
+                insert_or_remove(&mut self.protections, id.to_owned(), parse_document(value, index)?)
             }
-            ("order", "") => insert_or_remove(&mut self.order, id.to_owned(), parse_document(value, index)),
-            ("vacated-routes", "") => self.vacated_routes = parse_document(value, index),
-            ("secrets", "") => insert_or_remove(&mut self.secrets, id.to_owned(), parse_document(value, index)),
-            ("secret-data", "") => insert_or_remove(&mut self.secret_data, id.to_owned(), parse_document(value, index)),
+            ("order", "") => insert_or_remove(&mut self.order, id.to_owned(), parse_document(value, index)?),
+            ("vacated-routes", "") => self.vacated_routes = parse_document(value, index)?,
+            ("secrets", "") => insert_or_remove(&mut self.secrets, id.to_owned(), parse_document(value, index)?),
+            ("secret-data", "") => {
+                insert_or_remove(&mut self.secret_data, id.to_owned(), parse_document(value, index)?)
+            }
 
             ("service-releases", "history") => {
-                insert_or_remove(&mut self.histories, id.to_owned(), parse_document(value, index))
+                insert_or_remove(&mut self.histories, id.to_owned(), parse_document(value, index)?)
             }
             ("service-releases", "") => {
                 self.histories.remove(id);
@@ -181,10 +195,10 @@ impl ServiceState {
                     self.set_released(&released, None);
                 }
             }
-            ("service-releases", _) => self.set_released(name, parse_document(value, index)),
-            _ => return false,
+            ("service-releases", _) => self.set_released(name, parse_document(value, index)?),
+            _ => return Ok(false),
         }
-        true
+        Ok(true)
     }
 
     fn set_released(&mut self, id: &str, new: Option<Stored<ReleasedService>>) {
@@ -319,11 +333,13 @@ impl ServiceState {
 }
 
 /// The version that wrote a revision may know fewer kinds of local volumes.
-fn parse_revision(value: Option<&str>, index: u64) -> Option<Stored<Revision>> {
-    let mut revision: Stored<Revision> = parse_document(value, index)?;
+fn parse_revision(value: Option<&str>, index: u64) -> Result<Option<Stored<Revision>>, DocumentError> {
+    let Some(mut revision) = parse_document::<Revision>(value, index)? else {
+        return Ok(None);
+    };
     let volumes = local_volumes(&revision.spec.template.container_spec.mounts);
     Arc::make_mut(&mut revision.value).spec.volumes.extend(volumes);
-    Some(revision)
+    Ok(Some(revision))
 }
 
 fn old_and_new<'a, T>(old: Option<&'a Stored<T>>, new: Option<&'a Stored<T>>) -> [Option<&'a T>; 2] {

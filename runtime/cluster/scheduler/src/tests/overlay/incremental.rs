@@ -209,7 +209,7 @@ fn incremental_network_equals_the_full_one() {
                 std::mem::swap(&mut state, &mut backup);
             }
             let mut reloaded = state.clone();
-            reloaded.apply_claim("", None, 0);
+            reloaded.apply_claim("", None, 0).unwrap();
             for (address, claim) in &state.network.claims {
                 reloaded.apply(&keys::claim(*address), Some(&json!(**claim).to_string()), claim.index);
             }

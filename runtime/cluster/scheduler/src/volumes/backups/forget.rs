@@ -117,7 +117,7 @@ mod tests {
             ("records/live", r#"{"host": "a"}"#),
             ("records/restored", r#"{"host": "a", "last": {"snapshot": "origin"}}"#),
         ] {
-            state.backups.apply(name, Some(document), 1);
+            state.backups.apply(name, Some(document), 1).unwrap();
         }
         let snapshots = [
             ("newest", "own", "live"),
