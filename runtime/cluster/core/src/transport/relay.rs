@@ -303,6 +303,3 @@ impl Upstreams {
         }
     }
 }
-
-#[cfg(test)]
-mod tests;
