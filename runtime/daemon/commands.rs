@@ -10,6 +10,7 @@ use berth_sdk::EtcdClient;
 use crate::cleanup::cleanup_only_start_gate;
 use crate::config::{self, FlagStyle, proxy, tls};
 use crate::container_keys::EngineStore;
+use crate::hosts::ENGINE_DIRECTORY;
 use crate::serve;
 use crate::{backup, demo, dns};
 
@@ -45,7 +46,7 @@ async fn run_store_and_engine(global: &GlobalFlags, args: ServeArgs) -> anyhow::
     let api = config::build_api_config(global, &args.engine, &args.listen_cluster)?;
     let host = config::host_settings(&args)?;
     let store = config::store_settings(args.store, args.data_dir.join("store"));
-    let engine = config::engine_settings(args.engine, args.data_dir.join("engine"));
+    let engine = config::engine_settings(args.engine, args.data_dir.join(ENGINE_DIRECTORY));
     serve::run_store_and_engine(shutdown, dns, api, host, store, engine).await
 }
 

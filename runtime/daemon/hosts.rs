@@ -44,6 +44,9 @@ use berth_services::announce::{hostname, services_directory};
 /// Names the store in errors if it has no address without TLS.
 const DEFAULT_CLIENT_ADDRESS: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 2379);
 
+/// The engine's data directory, within the host's.
+pub(crate) const ENGINE_DIRECTORY: &str = "engine";
+
 /// A host's store, either standalone or part of a cluster.
 #[derive(Debug)]
 pub(crate) struct HostStore {
@@ -60,7 +63,13 @@ impl HostStore {
         reject_store_directory(&host.data_dir, &store.data_dir)?;
         let metrics = bind_metrics(host.metrics_address).await?;
 
+        // Nothing has been written so far, so after this error the release that ran before still starts.
         let host_config = berth_cluster::read_host_config(&host.data_dir)?;
+        if let Some(config) = &host_config {
+            let network_peers = || berth_engine::saved_network_peers(&host.data_dir.join(ENGINE_DIRECTORY));
+            berth_cluster::check_running_peers(&host.data_dir, config, network_peers).await?;
+        }
+
         let odd_voters = Arc::new(AtomicBool::new(true));
         let is_duplicate = match &host_config {
             Some(config) => berth_cluster::is_cloned_host(&host.data_dir, config).await,

@@ -6,3 +6,4 @@
 
 pub mod clients;
 pub mod cluster;
+pub mod running_hosts;

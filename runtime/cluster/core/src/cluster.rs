@@ -77,6 +77,7 @@ mod maintenance;
 mod member;
 mod network;
 mod ownership;
+mod peer_check;
 pub(crate) mod problems;
 mod project_socket;
 mod reach;
@@ -89,6 +90,7 @@ mod superseded;
 pub use duplicate::is_cloned_host;
 pub use member::startup_store_role;
 pub use ownership::Ownership;
+pub use peer_check::check_running_peers;
 
 /// Daemon settings that the cluster needs.
 #[derive(Debug, Clone)]

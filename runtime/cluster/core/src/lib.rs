@@ -64,7 +64,7 @@ pub use berth_services::key_count::KeyCount;
 pub use berth_volumes::restic;
 pub use berth_volumes::{Thaw, VolumeSettings};
 pub use cluster::problems::{problems_of_engine, problems_of_store};
-pub use cluster::{Cluster, ClusterSettings, Ownership, is_cloned_host, startup_store_role};
+pub use cluster::{Cluster, ClusterSettings, Ownership, check_running_peers, is_cloned_host, startup_store_role};
 pub use error::ClusterError;
 pub use https::run_proxy;
 pub use identity::local_host::{CA_KEY_FILE, LocalHostConfig, read_host_config};

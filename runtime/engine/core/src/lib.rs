@@ -26,6 +26,7 @@ pub use berth_relay::{RelaySlots, SlotPool};
 
 pub use builder::BuildEvent;
 pub use host::actions::backups::FrozenVolumes;
+pub use host::actions::cluster_network::saved_network_peers;
 pub use host::atomic_write::write_atomically;
 pub use host::attached::{AttachedOutput, AttachedStdio};
 pub use host::chunk_reader::ChunkReader;

@@ -20,7 +20,7 @@ use super::join_checks::for_request;
 use super::kept_services::KeptServices;
 use super::local_keys::LocalKeys;
 use super::maintenance::send_to_any_member;
-use super::{Cluster, ClusterSettings, bind_cluster_port};
+use super::{Cluster, ClusterSettings, bind_cluster_port, peer_check};
 use crate::error::ClusterError;
 use crate::identity::ca::{generate_ca, generate_key_pair};
 use crate::identity::local_host::{
@@ -326,6 +326,7 @@ impl Cluster {
         self.store_control.check_role_change()?;
         self.dir.check_space()?;
         let token = read_token(request)?;
+        peer_check::check_token(&token).await?;
         // The cluster compares this host's standalone store with its own, so that the join exposes no keys.
         let store = self.describe_own_store(request).await?;
 
@@ -378,6 +379,7 @@ impl Cluster {
         let enter = async {
             self.dir.write(CA_CERT_FILE, &admission.authority)?;
             self.dir.write(HOST_PEM_FILE, &(private_key + &admission.certificate))?;
+            peer_check::check_admitted(&self.dir, &own).await?;
             let warnings = self.confirm_admission(&store, &admission, &token.addresses).await?;
             let key_copy = self.complete_join(&own, listener, request).await?;
             Ok((warnings, key_copy))

@@ -11,7 +11,7 @@ use rustls::client::Resumption;
 use rustls::client::danger::{ServerCertVerified, ServerCertVerifier};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::version::TLS13;
-use rustls::{CertificateError, ClientConfig, DistinguishedName, Error, ServerConfig};
+use rustls::{AlertDescription, CertificateError, ClientConfig, DistinguishedName, Error, ServerConfig};
 use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 use sha2::{Digest as _, Sha256};
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -242,6 +242,29 @@ fn load_configs(dir: &ClusterDir) -> Result<TlsConfigs, ClusterError> {
 /// Connects for a join, trusting only the CA with this fingerprint. Validity times are ignored, so that the
 /// peer can report a wrong local clock.
 pub(crate) async fn connect_pinned(endpoint: &str, fingerprint: [u8; 32]) -> io::Result<TlsStream<TcpStream>> {
+    connect_pinned_with(endpoint, fingerprint, PeerService::Joining.protocol()).await
+}
+
+/// Whether a host with the CA of this fingerprint listens at `endpoint`, and does not offer the ALPN `protocol`.
+pub(crate) async fn lacks_protocol(endpoint: &str, fingerprint: [u8; 32], protocol: &[u8]) -> bool {
+    let Err(error) = connect_pinned_with(endpoint, fingerprint, protocol).await else {
+        return false;
+    };
+    let cause = error.get_ref().and_then(|cause| cause.downcast_ref());
+    let is_declined = matches!(
+        cause,
+        Some(Error::AlertReceived(AlertDescription::NoApplicationProtocol))
+    );
+
+    // The alert comes before any certificate, so another server at that address could have sent it.
+    is_declined && connect_pinned(endpoint, fingerprint).await.is_ok()
+}
+
+async fn connect_pinned_with(
+    endpoint: &str,
+    fingerprint: [u8; 32],
+    protocol: &[u8],
+) -> io::Result<TlsStream<TcpStream>> {
     let provider = Arc::new(berth_tls::provider());
     let pinned = PinnedCaVerifier {
         pin: CaPin::Fingerprint(fingerprint),
@@ -253,7 +276,7 @@ pub(crate) async fn connect_pinned(endpoint: &str, fingerprint: [u8; 32]) -> io:
         .dangerous()
         .with_custom_certificate_verifier(Arc::new(pinned))
         .with_no_client_auth();
-    config.alpn_protocols = vec![PeerService::Joining.protocol().to_vec()];
+    config.alpn_protocols = vec![protocol.to_vec()];
     connect(endpoint, config).await
 }
 

@@ -7,7 +7,7 @@ mod state_file;
 
 use std::collections::BTreeSet;
 use std::io;
-use std::net::Ipv4Addr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -26,6 +26,9 @@ use crate::model::networks::cluster::{overlapping_overlays, own_block, without_o
 use bridges::OverlayBridges;
 pub(crate) use state_file::SavedNetwork;
 use state_file::{StateFile, remove_if_present};
+
+/// Holds the saved network and the tunnel's key, within the data directory.
+const DIRECTORY: &str = "network";
 
 /// This host's end of the cluster network. Methods that take the `SharedHostState` block.
 #[derive(Debug)]
@@ -89,11 +92,22 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
+/// The addresses of the other hosts in the cluster network that an engine has saved in `data_dir`. Empty if that is
+/// off or unreadable. Writes nothing, and needs no running engine.
+#[must_use]
+pub fn saved_network_peers(data_dir: &Path) -> Vec<SocketAddr> {
+    let saved = StateFile::new(&data_dir.join(DIRECTORY)).load();
+    let Some(network) = saved.ok().and_then(|saved| saved.network) else {
+        return Vec::new();
+    };
+    network.peers.values().map(|peer| peer.endpoint).collect()
+}
+
 impl ClusterHost {
     /// Reads the saved network, and removes the tunnel of a host that is no longer in a cluster. Never fails,
     /// since running containers need the engine.
     pub(crate) fn open(config: &EngineConfig, keeper_dir: &Path, recorded: &[Network]) -> Self {
-        let directory = config.data_dir.join("network");
+        let directory = config.data_dir.join(DIRECTORY);
         let key_file = directory.join("key");
         let host = Self {
             control: config.cluster_network.clone(),
