@@ -130,7 +130,7 @@ impl EngineClient {
         }
     }
 
-    /// Makes it refuse an engine that belongs to another release of Berth, before it has sent that a change.
+    /// Makes it refuse an engine that belongs to another release of Berth, before it changes anything there.
     #[must_use]
     pub fn with_release_check(self) -> Self {
         Self {

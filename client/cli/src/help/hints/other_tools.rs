@@ -139,7 +139,7 @@ const SUBCOMMAND_SUGGESTIONS: [(&str, &[&str], &str); 11] = [
 ];
 
 /// Flags of etcdctl v3 and Compose: the command they apply to (empty for any), the flag, and the berth equivalent.
-const FLAG_SUGGESTIONS: [(&str, &str, &str); 14] = [
+const FLAG_SUGGESTIONS: [(&str, &str, &str); 11] = [
     ("get", "--prefix", "tree KEY"),
     ("get", "--from-key", "ls --recursive KEY"),
     ("get", "--keys-only", "ls --recursive KEY"),
