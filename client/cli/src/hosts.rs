@@ -259,15 +259,9 @@ async fn remove_hosts(global: &GlobalFlags, names: &[String], force: bool, aband
     let placements = engine.placements(None).await.unwrap_or_default();
 
     let remove = async |name: &str| {
-        // With volumes to abandon, the removal of another host may fail, so this one must not rely on it.
-        let (key, list) = if abandoned.is_empty() {
-            ("along-with", names)
-        } else {
-            ("abandon-volumes", abandoned)
-        };
         let host = percent_encode(name);
-        let list = percent_encode(&list.join(","));
-        let path = format!("/nodes/{host}?force={force}&{key}={list}");
+        let list = percent_encode(&abandoned.join(","));
+        let path = format!("/nodes/{host}?force={force}&abandon-volumes={list}");
         let response: Advised<MembershipNotes> = documents::delete_or_default(&engine, &path).await?;
         print_notes(&response.notes, &response.remedies);
 

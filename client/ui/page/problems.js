@@ -45,7 +45,7 @@ const LABELS = new Map([
   ['backup_failing', 'backup failing'],
   ['backup_warning', 'backups'],
   ['alerts_failing', 'alerts failing'],
-  ['host_lacks_alerts', 'no alerts'],
+  ['host_outdated', 'outdated'],
 ]);
 
 /** The view of a problem whose subject has no page of its own, by a word of its kind. */

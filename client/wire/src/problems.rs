@@ -73,8 +73,8 @@ pub enum ProblemKind {
     BackupWarning,
     /// The receiver of alerts has refused a message, or cannot be reached.
     AlertsFailing,
-    /// A host's version cannot send alerts.
-    HostLacksAlerts,
+    /// A host runs a release that is too old for the cluster.
+    HostOutdated,
     /// A kind that a later version has added.
     #[serde(other)]
     Unknown,
@@ -200,7 +200,7 @@ impl ProblemKind {
             | Self::RouteDown
             | Self::BackupFailing
             | Self::AlertsFailing
-            | Self::HostLacksAlerts
+            | Self::HostOutdated
             | Self::Unknown => self,
         }
     }

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
 use berth_harness::{Berth, Hosts, request, request_unix_within, until};
-use berth_scheduler::{Feature, Request, Rule, Scheduler, State, keys, submit_create_request};
+use berth_scheduler::{Request, Rule, Scheduler, State, keys, submit_create_request};
 use berth_wire::cluster::HostDocument;
 use berth_wire::ids::{ContainerId, HostId};
 use berth_wire::transaction::{Transaction, Write};
@@ -124,7 +124,6 @@ pub(crate) fn simulate_hosts() -> anyhow::Result<State> {
                 ["ssd", "disk"][usize::from(number % 2)].to_owned(),
             )]
             .into(),
-            facts: [Feature::Services.advertisement()].into(),
             takes_containers: true,
             ..HostDocument::default()
         };

@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, PoisonError};
 
-use berth_scheduler::{Agent, Feature};
+use berth_scheduler::Agent;
 use berth_wire::cluster::HostDocument;
 use berth_wire::data::Standing;
 use berth_wire::ids::HostId;
@@ -124,7 +124,7 @@ impl Identity {
                 .facts
                 .clone()
                 .into_iter()
-                .chain(Feature::ALL.map(Feature::advertisement))
+                .chain(berth_upgrade::cluster::host_attributes())
                 .collect_map(),
             takes_containers: true,
             ..machine::build_host_record(&own.id, &own.name, &self.description.version, own.address, own.port)

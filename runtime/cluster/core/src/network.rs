@@ -223,12 +223,6 @@ impl NetworkAgent {
         self.flush().await;
     }
 
-    /// The routing mesh, if it is still the one that an earlier version has saved without the hosts of its tasks.
-    pub(crate) fn inherited_mesh(&self) -> Vec<berth_wire::network::MeshPort> {
-        let network = self.local.current().filter(|network| network.task_hosts.is_empty());
-        network.map_or_else(Vec::new, |network| network.mesh.values().cloned().collect())
-    }
-
     /// Asks all hosts to send new connections to other hosts' tasks. Returns false if no clients will move: there are
     /// no peers or no balanced tasks, or the store is unavailable.
     pub(crate) async fn announce_shutdown(&self) -> bool {

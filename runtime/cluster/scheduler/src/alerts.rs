@@ -19,10 +19,10 @@ use berth_wire::alerts::{ALERT_DELAY_SECS, QUIET_SECS};
 use berth_wire::ids::HostId;
 use berth_wire::problems::{Problem, Subject};
 
+use crate::model::State;
 pub use crate::model::alerts::{
     AlertSetting, AlertState, Channel, Delivery, DeliveryFailure, Notice, ProblemRecord, SealedUrl, record_name,
 };
-use crate::model::{Feature, State};
 pub use delivery::{Attempt, next_message, next_turn, record_attempt, retry_delay};
 pub use outage::{Outage, OutageStep, blocker};
 pub use recorder::Recorder;
@@ -53,23 +53,10 @@ impl Default for Timing {
     }
 }
 
-/// The host that records problems: the scheduling host, or another while that one's version cannot.
+/// The host that records problems, which is the scheduling host.
 #[must_use]
 pub fn recording_host(state: &State) -> Option<&HostId> {
-    let scheduler = &state.scheduler.as_ref()?.value.host;
-    if has_alerts(state, scheduler) {
-        return Some(scheduler);
-    }
-    state.hosts.keys().find(|host| can_send(state, host))
-}
-
-fn has_alerts(state: &State, host: &HostId) -> bool {
-    let host = state.hosts.get(host);
-    host.is_some_and(|host| Feature::Alerts.is_supported_by(host))
-}
-
-fn can_send(state: &State, host: &HostId) -> bool {
-    state.is_host_ready(host) && has_alerts(state, host)
+    Some(&state.scheduler.as_ref()?.value.host)
 }
 
 /// The problem as the store may hold it: bounded, and without what only some may see.

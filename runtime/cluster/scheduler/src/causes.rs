@@ -76,12 +76,12 @@ use berth_wire::clock::{NANOS_PER_SECOND, render_zulu};
 use berth_wire::message::{Fragment, Message};
 
 pub(crate) use backups::{BackupCause, NotSaving, failing_backups};
-pub(crate) use cluster::{Ability, ClusterCause, Excess};
+pub(crate) use cluster::{ClusterCause, Excess};
 pub(crate) use containers::ContainerCause;
 pub(crate) use documents::DocumentCause;
 pub(crate) use drains::{DrainCause, RestoreFailure, UNLISTED_VOLUMES};
 pub(crate) use https::HttpsCause;
-pub(crate) use input::{ConstraintFault, InputCause, asked_for};
+pub(crate) use input::{ConstraintFault, InputCause};
 pub(crate) use lost_copy::{Loss, LostCopy};
 pub(crate) use network::NetworkCause;
 use offers::or_else;

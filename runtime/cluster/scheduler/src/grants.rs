@@ -4,7 +4,7 @@ use berth_wire::grants::{DOCKER_PORT, Grant, KEYS_PORT, check_name};
 use berth_wire::transaction::Transaction;
 
 use crate::causes::ClusterCause;
-use crate::model::{CommandError, Feature, State, TransactionBuilder, keys};
+use crate::model::{CommandError, State, TransactionBuilder, keys};
 use crate::services::commands::service_on_port;
 
 /// Further grants are rejected, since every host rereads all of them regularly.
@@ -37,9 +37,7 @@ pub fn add(state: &State, grant: &Grant, now: i64) -> Result<Transaction, Comman
         writes.delete(old.key());
     }
 
-    let mut transaction = writes.build();
-    Feature::Access.require(state, "a grant", &mut transaction)?;
-    Ok(transaction)
+    Ok(writes.build())
 }
 
 fn check_valid(grant: &Grant, now: i64) -> Result<(), CommandError> {

@@ -24,7 +24,7 @@
 //!   containers  services
 //!   placement                  ledger, filters
 //!   network
-//!   model                      all documents, keys, features, State, transactions
+//!   model                      all documents, keys, State, transactions
 //!   causes                     the words for what the rules decide
 //! ```
 #![forbid(unsafe_code)]
@@ -64,12 +64,12 @@ pub use containers::reconcile::{
 };
 pub use model::{
     Agent, CommandError, CompletedMove, Container, ContainerReport, ContainerState, ContainerStatus, DEFAULT_PEER_PORT,
-    Eviction, Feature, Handover, Health, HostFaults, HostMonitoring, Image, LEASE_DAEMON_STOPPED, LocalResource,
-    MemoryKill, MoveOrder, PEER_PORT_ATTRIBUTE, Placement, PlacementFailure, Plan, Rejection, Request, Requirements,
+    Eviction, Handover, Health, HostFaults, HostMonitoring, Image, LEASE_DAEMON_STOPPED, LocalResource, MemoryKill,
+    MoveOrder, PEER_PORT_ATTRIBUTE, Placement, PlacementFailure, Plan, Rejection, Request, Requirements,
     ReschedulePolicy, ResourceLocation, Rule, RuleError, RunState, SINGLE_INSTANCE_LABEL, SchedulerIdentity, State,
     Stored, StoredHostSettings, StoredStatus, UploadedArchive, keys, peer_port,
 };
-pub use model::{Changes, FORMER_IDS_ATTRIBUTE, KEPT_LABELS, budget, former_ids};
+pub use model::{Changes, FORMER_IDS_ATTRIBUTE, KEPT_LABELS, budget, former_ids, version};
 pub use model::{DocumentError, Scope, UnreadableDocument};
 pub use placement::reservations_by_host;
 pub use restore::{restore_warnings, writes_after_restore};

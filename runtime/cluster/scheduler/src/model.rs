@@ -1,4 +1,4 @@
-//! All documents and their keys, the cluster's features, the cached state, and transactions.
+//! All documents and their keys, the cluster's version, the cached state, and transactions.
 
 mod abridged;
 mod agent;
@@ -10,7 +10,6 @@ pub(crate) mod data;
 mod documents;
 mod error;
 pub(crate) mod excerpt;
-mod features;
 mod former_ids;
 pub(crate) mod https;
 pub mod keys;
@@ -23,6 +22,7 @@ pub(crate) mod sizes;
 pub(crate) mod slot_volumes;
 mod state;
 mod unreadable;
+pub mod version;
 pub(crate) mod volumes;
 mod writes;
 
@@ -31,7 +31,6 @@ pub use agent::Agent;
 pub use changes::Changes;
 pub use documents::*;
 pub use error::CommandError;
-pub use features::Feature;
 pub use former_ids::{FORMER_IDS_ATTRIBUTE, former_ids};
 pub use rule::{Rule, RuleError};
 pub use state::{Container, ContainerState, State, Stored};

@@ -19,7 +19,7 @@ use serde::Serialize;
 use crate::causes::RecoveryCause;
 use crate::model::alerts::{self, Channel};
 use crate::model::backups::{self, Setting, Snapshot, Succession};
-use crate::model::{Feature, Plan, RunState, State, TransactionBuilder, keys, to_json};
+use crate::model::{Plan, RunState, State, keys, to_json};
 use crate::restore::writes_after_restore;
 use crate::services::{self, Service};
 
@@ -149,10 +149,7 @@ impl Recovery<'_> {
         draft.set(backups::key("setting"), self.setting);
         warnings.extend(draft.stop_alerts());
 
-        let mut guards = TransactionBuilder::default();
-        Feature::Backups.mark_used(&mut guards);
-        warnings.extend(self.stop_services(&mut draft, &old, &mut guards));
-        draft.extend(guards.build().writes);
+        warnings.extend(self.stop_services(&mut draft, &old));
         if self.is_stopped {
             draft.stop_containers();
             warnings.push(losses::all_stopped(&old));
@@ -199,8 +196,8 @@ impl Recovery<'_> {
     }
 
     /// Stops the services that must not start by themselves, and returns a warning for each. With `--stopped`, also
-    /// stops all others that would run. `guards` gets the features that this uses.
-    fn stop_services(&self, draft: &mut Draft, old: &State, guards: &mut TransactionBuilder) -> Vec<RecoveryCause> {
+    /// stops all others that would run.
+    fn stop_services(&self, draft: &mut Draft, old: &State) -> Vec<RecoveryCause> {
         let mut warnings = Vec::new();
         for service in old.services.live() {
             let warning = losses::reason_to_stop(old, service);
@@ -217,7 +214,6 @@ impl Recovery<'_> {
                 ..Service::clone(service)
             };
             draft.set(services::keys::service(&service.id), &stopped);
-            Feature::Projects.mark_used(guards);
             warnings.extend(warning);
         }
         warnings

@@ -15,7 +15,7 @@ mod concerns;
 pub mod constraints;
 pub mod cron;
 pub(crate) mod endpoints;
-pub mod guard;
+pub(crate) mod guard;
 pub mod https;
 pub mod images;
 pub mod jobs;

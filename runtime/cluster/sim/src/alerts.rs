@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use berth_scheduler::alerts::{AlertSetting, SealedUrl, Timing, put_setting, recording_host};
-use berth_scheduler::{Feature, State, keys};
+use berth_scheduler::{State, keys};
 use berth_wire::cluster::HostDocument;
 use berth_wire::problems::{Problem, ProblemKind, Severity, Subject, SubjectKind};
 use berth_wire::transaction::{Transaction, Write};
@@ -154,7 +154,6 @@ impl World {
             let document = HostDocument {
                 id: id.as_str().to_owned(),
                 name: id.as_str().to_owned(),
-                facts: [Feature::Alerts.advertisement()].into(),
                 ..HostDocument::default()
             };
             let value = serde_json::to_string(&document).expect("JSON");
@@ -168,7 +167,7 @@ impl World {
             }),
             ..AlertSetting::default()
         };
-        world.apply(&put_setting(&world.keyspace.head, &setting).expect("every host has alerts"));
+        world.apply(&put_setting(&world.keyspace.head, &setting));
         world
     }
 

@@ -6,7 +6,7 @@ use std::ops::Range;
 use std::rc::Rc;
 use std::time::Duration;
 
-use berth_scheduler::{Feature, LocalState, State};
+use berth_scheduler::{LocalState, State};
 use berth_wire::cluster::HostDocument;
 use berth_wire::ids::{ContainerId, HostId};
 use fastrand::Rng;
@@ -188,9 +188,6 @@ impl World {
     pub(crate) fn new(options: Options) -> Self {
         let mut rng = Rng::with_seed(options.seed);
         let count = if options.is_large { 1_000 } else { rng.usize(3..=12) };
-        // In a third of the runs, simulate an older Berth version that cannot hand a container over to
-        // another host in a planned move.
-        let fact = (options.seed % 3 != 2).then(|| Feature::Handover.advertisement());
         let hosts = (0..count).map(|number| {
             let document = HostDocument {
                 id: host_id(number).to_string(),
@@ -200,7 +197,6 @@ impl World {
                 is_member: number < 3,
                 labels: [("disk".to_owned(), ["ssd", "hdd"][rng.usize(..2)].to_owned())].into(),
                 takes_containers: true,
-                facts: fact.clone().into_iter().collect(),
                 ..HostDocument::default()
             };
             let local_reserved_memory = rng.u64(..2) * GIB;

@@ -10,7 +10,7 @@ use berth_cluster_sim::{
     run_services,
 };
 use berth_scheduler::services::{self, Desired, Phase, Revision, Service, ServiceStatus, Task, TaskReport, TaskState};
-use berth_scheduler::{Feature, Scheduler, State, keys};
+use berth_scheduler::{Scheduler, State, keys};
 use berth_wire::ids::{HostId, ServiceId, TaskId};
 use serde_json::{Value, json};
 
@@ -541,8 +541,7 @@ fn add_running_service(state: &mut State, number: u64, replicas: u64) {
 fn services_with_5000_running_tasks_need_no_write() {
     let mut state = State::default();
     for id in (1..=100).map(|number| HostId::new(&format!("h{number}"))) {
-        let host =
-            json!({ "id": id, "name": id, "takes_containers": true, "facts": { Feature::Services.attribute(): "1" } });
+        let host = json!({ "id": id, "name": id, "takes_containers": true });
         put(&mut state, &keys::document_key("hosts", &id), &host);
         state.leases.insert(id, "lease".to_owned());
     }

@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use berth_scheduler::State;
 use berth_scheduler::services::protection::{ProtectedVolumes, stack_names};
-use berth_scheduler::{Feature, State};
 use berth_wire::ids::HostId;
 use berth_wire::log_options::LogOptions;
 use berth_wire::maps::CollectMap as _;
@@ -55,7 +55,7 @@ impl LastKnown {
             ))
         });
         Self {
-            has_services: Feature::Services.is_used(state),
+            has_services: state.services.lock.is_some(),
             volumes: volumes.collect_map(),
             log_options: state.log_options.as_deref().cloned().unwrap_or_default(),
             protected: ProtectedVolumes::on_host(state, host),
@@ -99,7 +99,7 @@ struct Version {
 impl Version {
     fn of(state: &State, host: &HostId) -> Self {
         Self {
-            last_deploy: state.guards.get(&Feature::Services).map(|guard| guard.index),
+            last_deploy: state.services.lock.as_ref().map(|lock| lock.index),
             log_options: state.log_options.as_ref().map(|options| options.index),
             slot_volumes: state.slot_volumes.get(host).map(|record| record.index),
         }
@@ -137,7 +137,7 @@ pub(crate) async fn run(agent: Arc<AgentState>) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::identity::local_host::{host_config_version, read_host_config};
+    use crate::identity::local_host::read_host_config;
 
     #[test]
     fn files_of_format_9_open_without_protections() {
@@ -150,7 +150,6 @@ mod tests {
 
         let host = read_host_config(scratch.path()).unwrap().unwrap();
         assert_eq!((host.format, host.name.as_str()), (9, "a"));
-        assert_eq!(host_config_version([Feature::Https, Feature::Teams]), 10);
 
         let known = LastKnown::read(&dir).unwrap();
         assert_eq!(known.volumes["shop_data"], "shop_db");

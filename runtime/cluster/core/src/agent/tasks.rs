@@ -156,8 +156,6 @@ pub(crate) async fn run(agent: Arc<AgentState>, network: Arc<NetworkAgent>) {
             Some(()) = awaited.next_check() => reconciled = None,
             Some(()) = time_limits.next_due() => reconciled = None,
             Some(id) = offline.next_due() => {
-                // Keep the task's address, since without a quorum no other host would learn of a new one.
-                endpoints::hold_served_address(&agent, &id, &running.network.inherited_mesh());
                 // Await the restart here, so that no pass starts a replacement task before it has seen the restart.
                 offline.restart(&agent, &id).await;
                 observer.mark_changed(id);

@@ -83,7 +83,7 @@ async fn change_setting(InCluster(joined): InCluster, body: Bytes) -> ApiResult 
             heartbeat: heartbeat.apply(old.heartbeat),
             has_details: request.notify_details.unwrap_or(old.has_details),
         };
-        put_setting(state, &setting)
+        Ok::<_, berth_scheduler::CommandError>(put_setting(state, &setting))
     };
     joined.store.commit_guarded(&decide).await?;
 

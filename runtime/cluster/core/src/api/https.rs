@@ -47,7 +47,7 @@ pub(super) async fn change_setting(InCluster(joined): InCluster, body: Bytes) ->
             acme_email: request.acme_email.unwrap_or(old.acme_email),
             trust: request.trust.unwrap_or(old.trust),
         };
-        put_setting(state, &setting)
+        Ok::<_, berth_scheduler::CommandError>(put_setting(state, &setting))
     };
     joined.store.commit_guarded(&decide).await?;
     json_response(&())

@@ -64,8 +64,6 @@ pub(super) struct RemoveQuery {
     force: BoolQueryParam,
     /// Names, separated by commas.
     abandon_volumes: String,
-    /// The hosts that the same command removes, separated by commas.
-    along_with: String,
 }
 
 /// Removes a host that will not come back.
@@ -83,12 +81,7 @@ pub(super) async fn remove(
         )));
     }
     let abandoned: Vec<&str> = query.abandon_volumes.split_terminator(',').collect();
-    let companions: Vec<HostId> = query
-        .along_with
-        .split_terminator(',')
-        .filter_map(|other| joined.find_host_id(other).ok())
-        .collect();
-    let removal = cluster.remove_host(&row.host, query.force.0, &abandoned, &companions);
+    let removal = cluster.remove_host(&row.host, query.force.0, &abandoned);
     super::swarm::notes_response(Vec::new(), &removal.await?)
 }
 

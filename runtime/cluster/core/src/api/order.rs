@@ -21,11 +21,15 @@ use super::{ApiResult, InCluster, json_response, parse};
 use crate::cluster::{Cluster, JoinedHost};
 use crate::error::ClusterError;
 use crate::identity::machine::now_nanos;
+use crate::state::view::View;
 
 /// Two commands with the same files wait for the same things, so they send a write at about the same time. If the later
 /// one has not sent it after this time, that of the earlier one is refused.
 pub(super) const TWIN_TIMEOUT: Duration = Duration::from_secs(5);
 pub(super) const TWIN_POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// A host that has just been upgraded is ready a moment before its record shows its release.
+const UPGRADE_TIMEOUT: Duration = Duration::from_secs(3);
 
 pub(super) fn routes() -> Router<Arc<Cluster>> {
     Router::new()
@@ -66,15 +70,20 @@ async fn take_number(InCluster(joined): InCluster, Path(project): Path<String>, 
     let NumberRequest { command } = parse(&body)?;
     let take = |state: &State| order::take_number(state, &project, command, now_nanos());
     let view = joined.store.services_view().await?;
-    if take(&view).is_none() {
-        return json_response(&TakenNumber::default());
+    match take(&view) {
+        Ok(Some(_)) => {}
+        Ok(None) => return json_response(&TakenNumber::default()),
+        Err(_) => {
+            let is_upgraded = |view: &View| take(view).is_ok().then_some(());
+            joined.store.wait_for_cached_state(UPGRADE_TIMEOUT, is_upgraded).await;
+        }
     }
     // Without a majority, this fails sooner than a write, and says more.
     joined.store.confirmed_services_view().await?;
 
     let taken = Mutex::new(None);
     let decide = |state: &State| {
-        let (transaction, ticket) = take(state).unzip();
+        let (transaction, ticket) = take(state)?.unzip();
         *taken.lock().unwrap_or_else(PoisonError::into_inner) = ticket;
         Ok::<_, CommandError>(transaction.unwrap_or_default())
     };

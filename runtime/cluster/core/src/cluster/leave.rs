@@ -8,9 +8,7 @@ use berth_scheduler::keys::document_key as key;
 use berth_scheduler::services::binds::before_host_removal;
 use berth_scheduler::services::constraints::stranded_services;
 use berth_scheduler::services::protection::check_giving_up;
-use berth_scheduler::volumes::orders::{
-    abandon_on_host, check_joint_removal, check_removal, departing_volumes, record_removal,
-};
+use berth_scheduler::volumes::orders::{abandon_on_host, check_removal, departing_volumes, record_removal};
 use berth_scheduler::{Container, State};
 use berth_sdk::{EtcdClient, SdkError};
 use berth_services::key_count::KeyCount;
@@ -61,13 +59,12 @@ impl Cluster {
     /// Removes another host from the cluster. It must join again to return. Returns warnings about its volumes.
     ///
     /// Without `force`, the host must be lost. Service replicas that have a volume there keep waiting for it, unless it
-    /// is named in `abandoned`. `companions` are the IDs of the other hosts that the same command removes.
+    /// is named in `abandoned`.
     pub(crate) async fn remove_host(
         &self,
         host: &HostDocument,
         force: bool,
         abandoned: &[&str],
-        companions: &[HostId],
     ) -> Result<Vec<Message>, ClusterError> {
         let _guard = self.change_lock.lock().await;
         let joined = self.joined().ok_or_else(not_joined_error)?;
@@ -99,7 +96,7 @@ impl Cluster {
                 remedies::leave().on_host(&host.name)
             )));
         }
-        check_joint_removal(&state, &id, force, abandoned, companions)?;
+        check_removal(&state, &id, force, abandoned)?;
 
         // Also remove a Raft member with this host's name when the host record does not show it as a member
         // yet. Skip that if another host shares the name, since the member may be that one's.

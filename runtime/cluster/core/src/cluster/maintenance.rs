@@ -4,8 +4,9 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use berth_scheduler::Changes;
+use berth_scheduler::{Changes, version};
 use berth_sdk::query_of;
+use berth_upgrade::cluster::host_config_format;
 use berth_wire::cluster::{HOSTS_KEY, HostDocument};
 use bytes::Bytes;
 use http::{Method, Request, header};
@@ -16,7 +17,6 @@ use super::addresses::{detect_advertise_address, is_local_address};
 use super::renewal::{renew_host_certificate, sync_ca_certificate};
 use super::{Cluster, JoinedHost};
 use crate::error::ClusterError;
-use crate::identity::local_host::host_config_version;
 use crate::membership::roles::StoreRole;
 use crate::membership::store_flags;
 use crate::remedies;
@@ -85,13 +85,14 @@ pub(super) async fn run(cluster: Weak<Cluster>, joined: Arc<JoinedHost>) {
 
         // All steps run, even if an earlier one fails.
         for result in [
-            prevent_downgrade(&joined),
+            note_version(&joined),
             cluster.refresh_members(&joined),
             cluster.refresh_address(&joined, &mut address, &mut pending),
             cluster.restart_at_new_address(&joined, &mut pending).await,
             renew_host_certificate(&joined, &mut is_ca_synced).await,
             sync_ca_certificate(&joined, &mut is_ca_synced).await,
             update_host_record(&joined).await,
+            begin_version(&joined).await,
             cluster.reconcile_role(&joined).await,
         ] {
             if let Err(error) = result {
@@ -221,14 +222,22 @@ impl Cluster {
     }
 }
 
-/// Keeps a version from starting here once the cluster has used what it lacks. It would abandon the tasks, or use a
-/// volume that is moving. A restore can remove a guard but not those, so the format never decreases.
-fn prevent_downgrade(joined: &JoinedHost) -> Result<(), ClusterError> {
-    let view = joined.store.snapshot();
-    let format = host_config_version(view.guards.keys().copied());
+/// Keeps a release from starting here that is too low for the cluster's version. A restore can lower that version, but
+/// not undo what runs here, so the format never decreases.
+fn note_version(joined: &JoinedHost) -> Result<(), ClusterError> {
+    let format = host_config_format(version::current(&joined.store.snapshot()));
     joined
         .identity
         .update_config(|own| own.format = own.format.max(format))?;
+    Ok(())
+}
+
+/// Stores the first version in a cluster that has none.
+async fn begin_version(joined: &JoinedHost) -> Result<(), ClusterError> {
+    let view = joined.store.snapshot();
+    if let Some(transaction) = version::begin(&view).filter(|_| view.is_synced) {
+        joined.store.try_write(&transaction).await?;
+    }
     Ok(())
 }
 

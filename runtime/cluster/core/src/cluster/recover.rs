@@ -26,9 +26,7 @@ use super::local_keys::{ExpiringServiceKeys, LocalKeys};
 use super::{Cluster, bind_cluster_port};
 use crate::agent::backups::cluster::STORE_FILE;
 use crate::error::ClusterError;
-use crate::identity::local_host::{
-    CA_KEY_FILE, ClusterDir, LocalHostConfig, RECOVERED_STORE_DIR, ScratchDir, host_config_version,
-};
+use crate::identity::local_host::{CA_KEY_FILE, ClusterDir, LocalHostConfig, RECOVERED_STORE_DIR, ScratchDir};
 use crate::identity::{Identity, random_id};
 use crate::membership::protection::Protection;
 use crate::membership::roles::StoreRole;
@@ -107,9 +105,7 @@ impl Cluster {
         request: &RecoveryRequest,
     ) -> Result<Advised<RecoveryReport>, ClusterError> {
         self.check_store_is_replaceable(request).await?;
-        let mut own = self.first_host(&request.listen_addr, &request.advertise_addr).await?;
-        // Keep versions without backups from starting with this host's files.
-        own.format = host_config_version([berth_scheduler::Feature::Backups]);
+        let own = self.first_host(&request.listen_addr, &request.advertise_addr).await?;
         let listener = bind_cluster_port(&own).await?;
 
         self.begin_step("reading the repository");

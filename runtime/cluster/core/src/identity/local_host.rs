@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 
-use berth_scheduler::Feature;
+use berth_upgrade::cluster::{FIRST_VERSION, VERSION, host_config_format};
 use berth_wire::ids::HostId;
 use serde::{Deserialize, Serialize};
 
@@ -24,14 +24,8 @@ const HOST_CONFIG_FILE: &str = "host.json";
 /// Upper estimate of the disk space that the cluster directory needs.
 const REQUIRED_DISK_BYTES: usize = 256 << 10;
 
-/// The version of a new `host.json`.
-pub(crate) const HOST_CONFIG_VERSION: u32 = 1;
-
-/// The version of `host.json` in a cluster that has used `features`. A binary without one of them refuses to start.
-pub(crate) fn host_config_version(features: impl IntoIterator<Item = Feature>) -> u32 {
-    let formats = features.into_iter().filter_map(Feature::host_config_format);
-    formats.max().unwrap_or(HOST_CONFIG_VERSION)
-}
+/// The format of a new `host.json`. It rises with the cluster's version.
+pub(crate) const HOST_CONFIG_VERSION: u32 = host_config_format(FIRST_VERSION);
 
 /// This host's cluster configuration, stored in `host.json`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -201,7 +195,7 @@ impl ClusterDir {
             read => read.map_err(|error| failed(&error))?,
         };
         let host: LocalHostConfig = serde_json::from_slice(&text).map_err(|error| failed(&error))?;
-        if host.format > host_config_version(Feature::ALL) {
+        if host.format > host_config_format(VERSION) {
             return Err(ClusterError::bad_request(format!(
                 "{} was written by a newer berth: install that one",
                 path.display()
@@ -278,7 +272,7 @@ mod tests {
         assert_eq!(read_host_config(scratch.path()), Ok(None));
         let dir = ClusterDir::in_data_dir(scratch.path());
         let host = LocalHostConfig {
-            format: host_config_version(Feature::ALL),
+            format: host_config_format(VERSION),
             ..LocalHostConfig::new(HostId::new("a1"))
         };
         dir.write_host_config(&host).expect("written");
@@ -289,7 +283,7 @@ mod tests {
             .mode();
         assert_eq!(mode & 0o777, 0o600);
         let newer = LocalHostConfig {
-            format: host_config_version(Feature::ALL) + 1,
+            format: host_config_format(VERSION) + 1,
             ..host
         };
         dir.write_host_config(&newer).expect("written");

@@ -2,9 +2,9 @@
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use berth_scheduler::Feature;
 use berth_wire::cluster::{FORMAT, HostDocument};
 use berth_wire::ids::HostId;
+use berth_wire::maps::CollectMap as _;
 
 /// Maximum length of a host name, limited because it is used in URLs and certificates.
 const MAX_NAME_BYTES: usize = 63;
@@ -40,7 +40,7 @@ pub(crate) fn build_host_record(id: &HostId, name: &str, version: &str, address:
         is_member: false,
         since: now(),
         // Admission depends on these, so even the first record has them.
-        facts: Feature::ALL.map(Feature::advertisement).into(),
+        facts: berth_upgrade::cluster::host_attributes().collect_map(),
         ..HostDocument::default()
     }
 }

@@ -78,10 +78,8 @@ pub(crate) async fn report_status(store: EtcdClient, agent: Arc<AgentState>, mon
             continue;
         }
 
-        // Report again if the view is reloaded, since it may then lack the status, as after a restore. Likewise if the
-        // cluster changes between storing a status in one key and in several (`is_split`).
-        let is_split = reporter.listing.is_split;
-        let is_outdated = |view: &View| (view.reloads != reloads || view.splits_documents() != is_split).then_some(());
+        // Report again if the view is reloaded, since it may then lack the status, as after a restore.
+        let is_outdated = |view: &View| (view.reloads != reloads).then_some(());
         let remaining = reporter.full_listing_due.saturating_duration_since(Instant::now());
         tokio::select! {
             _ = agent.store.wait_for_cached_state(remaining, is_outdated) => {}
@@ -127,14 +125,11 @@ impl Reporter {
     /// Lists again what the pending events name, or everything if that is due, and sets when it is due next.
     async fn refresh_listing(&mut self) -> Result<(), ClusterError> {
         let events = &self.agent.events;
-        let is_split = self.agent.store.snapshot().splits_documents();
         let mut changes = events.take_status_changes();
         // `enable` takes a pending notification without waiting.
         let has_other_changes = pin!(events.for_status.notified()).enable();
-        changes.everything |= events.status_may_be_stale.swap(false, Ordering::Relaxed)
-            || self.full_listing_due <= Instant::now()
-            || self.listing.is_split != is_split;
-        self.listing.is_split = is_split;
+        changes.everything |=
+            events.status_may_be_stale.swap(false, Ordering::Relaxed) || self.full_listing_due <= Instant::now();
 
         let result = self.listing.refresh(&self.agent, &changes, has_other_changes).await;
         if result.is_err() {
@@ -170,18 +165,10 @@ impl Reporter {
         loop {
             // Compare with this reporter's own earlier writes, until the host's view has caught up or was reloaded.
             let view = cache.snapshot();
-            self.view_with_own_writes.take_if(|ahead| {
-                ahead.index <= view.index
-                    || ahead.reloads != view.reloads
-                    || ahead.splits_documents() != view.splits_documents()
-            });
+            self.view_with_own_writes
+                .take_if(|ahead| ahead.index <= view.index || ahead.reloads != view.reloads);
             let view = self.view_with_own_writes.clone().unwrap_or(view);
 
-            // The cluster has changed between storing a status in one key and in several since the containers were
-            // listed. Write nothing: the next report lists them again.
-            if view.splits_documents() != self.listing.is_split {
-                return Ok(());
-            }
             let Some(transaction) = view.status_update(id, status.clone()) else {
                 return Ok(());
             };

@@ -6,7 +6,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
 use std::sync::Arc;
 use std::time::Duration;
 
-use berth_scheduler::{Feature, budget};
+use berth_scheduler::budget;
 use berth_sdk::{EtcdClient, GetOptions, SdkError};
 use berth_wire::cluster::{FORMAT, HostDocument};
 use berth_wire::ids::HostId;
@@ -264,7 +264,7 @@ async fn register(
             ..Condition::default()
         };
         let mut conditions = vec![state.no_host_joined(), admitting_host_is_still_here, no_ca_rotation];
-        conditions.extend(Feature::admission_conditions(&state, joining)?);
+        conditions.extend(berth_scheduler::version::admission_conditions(&state, joining)?);
 
         let text = serde_json::to_string(&document).unwrap_or_default();
         let mut writes = vec![

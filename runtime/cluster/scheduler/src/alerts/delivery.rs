@@ -4,7 +4,7 @@ use berth_wire::alerts::Alert;
 use berth_wire::ids::HostId;
 use berth_wire::transaction::Transaction;
 
-use super::{Channel, Delivery, DeliveryFailure, can_send, recording_host};
+use super::{Channel, Delivery, DeliveryFailure, recording_host};
 use crate::model::alerts::message_key;
 use crate::model::{State, TransactionBuilder};
 
@@ -69,7 +69,7 @@ fn senders(state: &State, channel: Channel) -> Vec<&HostId> {
         .chain(recording_host(state))
         .chain(state.hosts.keys())
     {
-        if can_send(state, host) && !senders.contains(&host) {
+        if state.is_host_ready(host) && !senders.contains(&host) {
             senders.push(host);
         }
         if senders.len() == MAX_SENDERS {

@@ -6,22 +6,17 @@ use berth_wire::transaction::Transaction;
 use super::recorder::MAX_MESSAGES;
 use super::{AlertSetting, Channel};
 use crate::model::alerts::{message_key, setting_key};
-use crate::model::{CommandError, Feature, State, TransactionBuilder};
+use crate::model::{State, TransactionBuilder};
 
 /// Replaces the setting. A new URL starts without the failures of the old one, and gets the messages that wait.
-///
-/// # Errors
-/// A conflict if it sets a URL while a host lacks alerts.
-pub fn put_setting(state: &State, setting: &AlertSetting) -> Result<Transaction, CommandError> {
+#[must_use]
+pub fn put_setting(state: &State, setting: &AlertSetting) -> Transaction {
     let mut writes = TransactionBuilder::default();
     writes.replace(setting_key(), state.alerts.setting.as_ref(), Some(setting));
 
     for channel in [Channel::Notify, Channel::Heartbeat] {
         if setting.url(channel) == state.alerts.url(channel) {
             continue;
-        }
-        if setting.url(channel).is_some() {
-            Feature::Alerts.check(state, &format!("--{}-url", channel.name()))?;
         }
         if let Some(delivery) = state.alerts.delivery(channel) {
             writes.replace::<super::Delivery>(channel.key(), Some(delivery), None);
@@ -33,7 +28,7 @@ pub fn put_setting(state: &State, setting: &AlertSetting) -> Result<Transaction,
             writes.delete(message_key(id));
         }
     }
-    Ok(writes.build())
+    writes.build()
 }
 
 /// Queues a test message that has not arrived, so that other hosts try and its failure shows. Returns `None` if the

@@ -68,14 +68,13 @@ impl Cluster {
         for name in ["a", "b", "c"] {
             let document = HostDocument {
                 name: name.to_owned(),
-                facts: [Feature::Alerts.advertisement()].into(),
                 ..HostDocument::default()
             };
             cluster.apply(&Write::set(keys::document_key("hosts", name), to_json(&document)));
             cluster.apply(&Write::set(keys::document_key("leases", name), "1".to_owned()));
         }
         cluster.fail_over("a");
-        cluster.commit(&put_setting(&cluster.state, &setting()).unwrap());
+        cluster.commit(&put_setting(&cluster.state, &setting()));
         cluster
     }
 
@@ -333,7 +332,7 @@ fn an_outage_is_sent_with_its_cause() {
 #[test]
 fn a_record_has_no_details_and_ignores_a_rising_count() {
     let mut cluster = Cluster::new();
-    cluster.commit(&put_setting(&cluster.state, &AlertSetting::default()).unwrap());
+    cluster.commit(&put_setting(&cluster.state, &AlertSetting::default()));
     let before = (cluster.writes, cluster.state.clone());
     let mut looping = problem(CrashLoop, "web", Warning);
     looping.details = vec!["password".to_owned()];
@@ -459,18 +458,6 @@ fn retries_back_off_and_obey_the_receiver_within_limits() {
             expected
         );
     }
-}
-
-#[test]
-fn an_older_host_blocks_a_new_url_and_leaves_the_recording_to_another() {
-    let mut cluster = Cluster::new();
-    let old = to_json(&HostDocument::default());
-    cluster.apply(&Write::set(keys::document_key("hosts", "a"), old));
-    assert_eq!(cluster.recorder_name(), host("b"));
-
-    cluster.commit(&put_setting(&cluster.state, &AlertSetting::default()).unwrap());
-    let error = put_setting(&cluster.state, &setting()).unwrap_err().to_string();
-    assert!(error.starts_with("--notify-url needs a newer berth"), "{error}");
 }
 
 #[test]

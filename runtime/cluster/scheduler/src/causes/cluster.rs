@@ -1,6 +1,4 @@
-//! Words the errors about grants, features and limits.
-
-use std::fmt;
+//! Words the errors about grants, the cluster's version and limits.
 
 use berth_wire::message::{Fragment, Message};
 use berth_wire::{message, remedy};
@@ -23,18 +21,14 @@ causes! {
         ),
         UnknownGrant { name: String } => ("no grant is named {name:?}. List them: {}", remedy::list_grants()),
 
-        // Features.
-        /// `subject` is what the user has asked for, such as "a job".
-        NeedsNewerHosts { subject: String, hosts: Vec<String> } => ("{subject} needs {}", newer_version(hosts)),
-        ServicesNeedNewerHosts { hosts: Vec<String> } => (
-            "services, secrets and configs need {}", newer_version(hosts)
+        // The cluster's version.
+        /// `hosts` has the name and release of each host to upgrade, and `lost` the names of those that are lost.
+        NeedsUpgrade { release: &'static str, hosts: Vec<String>, lost: Vec<String> } => (
+            "a deploy needs every host to run berth {release} or later, so nothing was changed. Upgrade {}{}",
+            hosts.join(", "), removal_advice(lost)
         ),
-        JoinerTooOld { version: String, ability: Ability } => (
-            "this host has berth {version}, which cannot {ability}: install the cluster's version"
-        ),
-        JoinerLacksOverlays { version: String, overlay: String } => (
-            "this host has berth {version}, which cannot use the overlay network {overlay}: install the cluster's \
-             version"
+        JoinerOutdated { release: String, wanted: &'static str } => (
+            "this host has berth {release}, which is too old for the cluster: install {wanted}, and join again"
         ),
 
         // The size of the cluster's state, in bytes.
@@ -47,32 +41,9 @@ causes! {
     }
 }
 
-fn newer_version(hosts: &[String]) -> String {
-    format!("a newer berth on every host: upgrade or remove {}", hosts.join(", "))
-}
-
-/// What every host must be able to do once the cluster has used a feature.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Ability {
-    RunServices,
-    EnforceAccess,
-    RunProjects,
-    BackUp,
-    ServeHttps,
-    RunHooks,
-}
-
-impl fmt::Display for Ability {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::RunServices => "run the cluster's services",
-            Self::EnforceAccess => "enforce the cluster's access rules",
-            Self::RunProjects => "run the cluster's projects",
-            Self::BackUp => "back up the cluster's volumes",
-            Self::ServeHttps => "serve the cluster's HTTPS routes",
-            Self::RunHooks => "run the hooks of the cluster's services",
-        })
-    }
+fn removal_advice(lost: &[String]) -> Option<Message> {
+    let removals = Message::join(lost.iter().map(|name| remedy::remove_host(name)), " ");
+    (!lost.is_empty()).then(|| message!(". Or remove a host that is gone for good: {}", removals))
 }
 
 /// A limit that the cluster's state exceeds. Sizes are in bytes.

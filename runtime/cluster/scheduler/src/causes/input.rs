@@ -46,11 +46,3 @@ impl ConstraintFault {
         }
     }
 }
-
-/// What a user has asked for, as the subject of [`super::ClusterCause::NeedsNewerHosts`].
-pub(crate) mod asked_for {
-    pub(crate) const BACKUP_REPOSITORY: &str = "a backup repository";
-    pub(crate) const REBALANCE: &str = "rebalancing a service";
-    pub(crate) const VOLUME_MOVE: &str = "moving volumes";
-    pub(crate) const VOLUME_RESTORE: &str = "restoring volumes";
-}

@@ -60,9 +60,6 @@ causes! {
         NoFreeBlock { limit: u8, range: Cidr } => ("all {limit} blocks of the range {range} are taken"),
 
         // Overlays and their addresses.
-        HostLacksOverlays { host_name: String } => (
-            "host {host_name} has a version of berth without overlay networks: upgrade it"
-        ),
         OverlayExists { name: String } => ("network with name {name} already exists"),
         TooManyOverlays { limit: usize } => ("too many overlay networks, the limit is {limit}"),
         NoFreeSubnet { range: Cidr } => ("the range {range} has no free subnet: remove a network or use --subnet"),

@@ -154,7 +154,7 @@ causes! {
         AlertsFail { reason: String } => ("alerts do not arrive: the receiver {reason}"),
         /// Unlike `AlertsFail`, it is still true when a later alert brings it.
         AlertDropped { reason: String } => ("an alert was dropped: the receiver {reason}"),
-        LacksAlerts { version: String } => ("its version of berth, {version}, cannot send alerts: upgrade it"),
+        Outdated { version: String } => ("it runs berth {version}, which is too old for this cluster: upgrade it"),
     }
 }
 

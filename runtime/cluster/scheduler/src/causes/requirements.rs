@@ -31,7 +31,6 @@ pub(crate) enum Requirement<'a> {
 
     // For placed containers.
     Affinity(&'a dyn fmt::Display),
-    TakesContainers,
     FreeContainerSlot,
     FreeDiskSpace,
     HasImage,
@@ -90,7 +89,6 @@ pub(crate) enum Requirement<'a> {
     ActiveAndFitsTasks,
 
     // For tasks.
-    RunsServices,
     HadBindFiles,
     MaxReplicas(u64),
     ImageOrDiskSpace,
@@ -131,7 +129,6 @@ impl fmt::Display for Requirement<'_> {
             Self::Constraint(constraint) => constraint.fmt(f),
 
             Self::Affinity(rule) => write!(f, "affinity {rule}"),
-            Self::TakesContainers => f.write_str("a version of berth that takes containers"),
             Self::FreeContainerSlot => f.write_str("a free container slot"),
             Self::FreeDiskSpace => f.write_str("has free disk space"),
             Self::HasImage => f.write_str("has the image"),
@@ -163,7 +160,6 @@ impl fmt::Display for Requirement<'_> {
             Self::LacksNamesake => f.write_str("has no volume of that name"),
             Self::ActiveAndFitsTasks => f.write_str("is active and fits its tasks"),
 
-            Self::RunsServices => f.write_str("a version of berth that runs services"),
             Self::HadBindFiles => f.write_str("had the files of its binds at the last deploy"),
             Self::MaxReplicas(limit) => write!(f, "max replicas per node {limit}"),
             Self::ImageOrDiskSpace => f.write_str("has the image, or 1 GiB of disk free to fetch it"),

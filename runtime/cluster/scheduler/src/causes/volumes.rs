@@ -27,16 +27,6 @@ causes! {
                 None => message!("Repeat"),
             }
         ),
-        /// `all_lost` has the older hosts and `host_name`, if all of the older ones are lost.
-        OlderScheduler { replica: Cause, older: String, host_name: String, all_lost: Option<Vec<String>> } => (
-            "{}, and would start elsewhere without its data, since {older} has an older berth. Upgrade {older} \
-             first{}. Or give up the data: {}",
-            replica,
-            all_lost.as_ref().map(|hosts| {
-                message!(". Or keep the data, from another host: {}", remedy::force_remove_hosts(hosts))
-            }),
-            remedy::abandon_with_host("NAME", host_name)
-        ),
         VolumeDeparts { volume: String, service_name: String, host_name: String } => (
             "volume {volume} of the removed service {service_name} is on {host_name}, so a new {service_name} would \
              wait for that machine. To give up the data, run in the cluster: {}",

@@ -25,11 +25,6 @@ causes! {
              mount it read-only, or allow that with the service label {}=true",
             OVERLAP_LABEL
         ),
-        OverlapsOnOlderHost { service_name: String, source: String, older_host: String } => (
-            "with start-first, two tasks of {service_name} can write {source} at once while {older_host} has an older \
-             berth: upgrade it, choose the order stop-first, or allow that with the service label {}=true",
-            OVERLAP_LABEL
-        ),
         TooFewHosts { service_name: String, volume: String, hosts: u64, replicas: u64 } => (
             "only {hosts} of {replicas} replicas of {service_name} can run, since each needs its own host for volume \
              {volume}: mount it read-only, or let replicas write one copy with the service label {}=true",

@@ -203,7 +203,6 @@ impl<'a> PlacementQuery<'a> {
 
         candidates.require_ready();
         candidates.require_active();
-        candidates.require(Requirement::TakesContainers, |usage| usage.host.takes_containers);
         for request in self.requests() {
             candidates.require_architecture(&[&request.image.architecture]);
         }

@@ -45,15 +45,16 @@ impl<'a> Changes<'a> {
         [self.old, self.new].into_iter().filter_map(find).collect()
     }
 
-    /// Whether a host's record, lease or restore mark has changed, or what is unreadable or in use. That concerns every
-    /// loop.
+    /// Whether a host's record, lease or restore mark has changed, the cluster's version, what is unreadable, or
+    /// whether there have been services. That concerns every loop.
     #[must_use]
     pub fn touch_hosts(self) -> bool {
         self.touch(|state| &state.hosts)
             || self.touch(|state| &state.leases)
             || self.touch(|state| &state.restored)
             || self.touch(|state| &state.unreadable)
-            || !self.old.guards.keys().eq(self.new.guards.keys())
+            || self.old.cluster_version != self.new.cluster_version
+            || self.old.services.lock.is_some() != self.new.services.lock.is_some()
     }
 
     /// Whether a host reports other faults.

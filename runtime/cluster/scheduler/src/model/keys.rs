@@ -6,6 +6,7 @@
 //! | `registrations/HOST` | the key of the lease that the host's service discovery entries are attached to | the host's announcer, which writes those entries |
 //! | `restored/HOST` | marks the host's records as restored from a backup and unconfirmed | `berth restore`; the agent deletes it |
 //! | `settings/HOST`, `strategy`, `log-options` | operator settings | any host |
+//! | `version` | the cluster's [version](crate::version) | any host |
 //! | `membership` | the host that joined last; a condition for writes that depend on the list of hosts | the host that admits it |
 //! | `scheduler` | the active scheduler's host; the key's index is the term | that host |
 //! | `containers/ID/request`, `order` | the client's create request; the target of a `rebalance` move | the host that received the request |
@@ -38,7 +39,7 @@
 //! | `balancers/SERVICE` | a service's ingress ports and tasks | the scheduler |
 //! | `parts/KIND/ID/NAME` | `status`, `balancers` and `slot-volumes`, with a key for each entry | their writers |
 //!
-//! [`crate::services::keys`] has the keys of services, tasks, secrets and configs, and [`crate::Feature`] the guards.
+//! [`crate::services::keys`] has the keys of services, tasks, secrets and configs.
 
 use std::net::Ipv4Addr;
 
@@ -61,6 +62,12 @@ pub fn active_scheduler() -> String {
 #[must_use]
 pub fn membership() -> String {
     format!("{DIRECTORY}/membership")
+}
+
+/// The key of the cluster's version.
+#[must_use]
+pub fn version() -> String {
+    format!("{DIRECTORY}/version")
 }
 
 /// The key that exists during a rotation of the cluster CA.

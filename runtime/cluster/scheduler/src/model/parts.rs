@@ -7,8 +7,7 @@
 //! | `parts/KIND/ID/head` | the other fields, and a checksum of the parts; a condition for each write |
 //!
 //! A view changes only when the checksum matches, so it never shows half a transaction, in whatever order it gets the
-//! keys. A change that exceeds a transaction is written whole, and the parts catch up behind that. The documents of
-//! older versions are converted in the same way.
+//! keys. A change that exceeds a transaction is written whole, and the parts catch up behind that.
 
 mod kinds;
 mod layout;
@@ -24,7 +23,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::model::{DocumentError, Stored, insert_or_remove};
 
-pub(crate) use layout::{Layout, start_splitting};
+pub(crate) use layout::Layout;
+pub(crate) use write::Form;
 
 /// The name of the key with a document's [`Head`].
 const HEAD: &str = "head";

@@ -28,7 +28,7 @@ use crate::model::slot_volumes::SlotVolumes;
 use crate::model::unreadable::{DocumentError, UnreadableDocument, name_of};
 use crate::model::volumes::{VolumeDrain, VolumeMove};
 use crate::model::{
-    ContainerReport, ContainerStatus, Eviction, Feature, Handover, Health, HostFaults, LEASE_DAEMON_STOPPED, MoveOrder,
+    ContainerReport, ContainerStatus, Eviction, Handover, Health, HostFaults, LEASE_DAEMON_STOPPED, MoveOrder,
     Placement, PlacementFailure, Plan, Rejection, Request, Requirements, ReschedulePolicy, RunState, SchedulerIdentity,
     StoredHostSettings, StoredStatus, UploadedArchive,
 };
@@ -332,8 +332,8 @@ pub struct State {
     /// Hosts whose container records in the store were restored from a backup, and that may not have
     /// corrected those records yet.
     pub restored: OrdMap<HostId, ()>,
-    /// The guard keys of the features that the cluster has used.
-    pub guards: OrdMap<Feature, Stored<bool>>,
+    /// See [`crate::version`].
+    pub cluster_version: Option<Stored<u32>>,
     /// What the users' documents cost.
     pub sizes: DocumentSizes,
     /// People's grants, by fingerprint.
@@ -406,7 +406,6 @@ impl State {
             "hosts" => {
                 let document = parse_document(value, index)?.map(|stored| stored.value);
                 insert_or_remove(&mut self.hosts, host(), document);
-                self.note_host_versions();
             }
             "leases" => insert_or_remove(&mut self.leases, host(), value.map(str::to_owned)),
             "registrations" => {
@@ -423,6 +422,7 @@ impl State {
             "strategy" => self.strategy = parse_document(value, index)?.map(|stored| *stored).unwrap_or_default(),
             "log-options" => self.log_options = parse_document(value, index)?,
             "scheduler" => self.scheduler = parse_document(value, index)?,
+            "version" => self.cluster_version = parse_document(value, index)?,
             "containers" => self.apply_to_container(rest, value, index)?,
             "addresses" => {
                 if !self.apply_claim(rest, value, index)? {
@@ -460,10 +460,7 @@ impl State {
                 }
             }
             _ if self.services.apply(kind, rest, value, index)? => {}
-            _ => match Feature::guarded_by(name) {
-                Some(feature) => insert_or_remove(&mut self.guards, feature, parse_document(value, index)?),
-                None => return Ok(()),
-            },
+            _ => return Ok(()),
         }
 
         self.version += 1;
@@ -676,12 +673,6 @@ impl State {
                 .containers
                 .get(id)
                 .is_some_and(|entry| entry.instance_host() != Some(host))
-    }
-
-    /// Whether every host supports [`Handover`], in which a moving container is created on its new host
-    /// before the old one stops.
-    pub(crate) fn supports_handover(&self) -> bool {
-        Feature::Handover.is_everywhere(self)
     }
 
     /// All containers that a drain or rebalance moves together with `container`, including itself.

@@ -16,7 +16,6 @@ use super::changes::ChangedInputs;
 use super::hosts::{HostDocuments, Hosts};
 use super::local_part::LocalPart;
 use super::mtu_search::MIN_MTU;
-use super::service_names::owners_on_older_host;
 use super::service_part::ServicePart;
 use super::service_tables::{NameCounts, ServiceTables};
 use super::{Attachments, Balancer};
@@ -66,9 +65,6 @@ impl Entry {
                 let listed = claim.names.iter().filter(|name| resolves || is_owner_key(name));
                 names.extend(listed.cloned());
             }
-        }
-        if hosts.older.contains(host_id) {
-            names.extend(owners_on_older_host(state, host_id, claim, overlay));
         }
 
         entry.names = names.into_iter().map(|name| (claim.network.clone(), name)).collect();
@@ -196,7 +192,6 @@ impl AddressTables {
     fn changes(&self, state: &State, hosts: &Hosts) -> ChangedInputs {
         let mut changes = ChangedInputs::between(&self.state, state);
         changes.add_hosts(&self.hosts, hosts, state);
-        changes.add_older_hosts(hosts, &self.state, state);
         changes
     }
 

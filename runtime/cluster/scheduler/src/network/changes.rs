@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
-use std::sync::Arc;
 
 use berth_wire::ids::{ContainerId, HostId, ServiceId};
 use berth_wire::network::changed_keys;
@@ -32,7 +31,7 @@ pub(super) struct ChangedInputs {
 }
 
 impl ChangedInputs {
-    /// All differences except those of hosts, which [`Self::add_hosts`] and [`Self::add_older_hosts`] add.
+    /// All differences except those of hosts, which [`Self::add_hosts`] adds.
     pub(super) fn between(old: &State, new: &State) -> Self {
         let mut changes = Self::default();
         changes.add_services(old, new);
@@ -92,19 +91,9 @@ impl ChangedInputs {
 
     /// Adds the hosts that differ, with their claims in `state`.
     pub(super) fn add_hosts(&mut self, old: &Hosts, new: &Hosts, state: &State) {
-        for host in changed_keys(&old.by_id, &new.by_id).chain(old.older.symmetric_difference(&new.older)) {
+        for host in changed_keys(&old.by_id, &new.by_id) {
             self.addresses.extend(state.network.addresses_on(host));
             self.ids.insert(InputId::Host(host.clone()));
-        }
-    }
-
-    /// Adds the claims whose owners come from a list of containers that has changed.
-    pub(super) fn add_older_hosts(&mut self, hosts: &Hosts, old: &State, new: &State) {
-        for host in &hosts.older {
-            let is_same = old.status.get(host).map(Arc::as_ptr) == new.status.get(host).map(Arc::as_ptr);
-            if !is_same || !old.containers.ptr_eq(&new.containers) {
-                self.addresses.extend(new.network.addresses_on(host));
-            }
         }
     }
 }

@@ -11,7 +11,7 @@ use imbl::OrdMap;
 
 use super::TunnelDocument;
 use super::host_network::{max_mtu, usable_tunnels};
-use crate::model::{Feature, State, Stored};
+use crate::model::{State, Stored};
 
 /// The documents that decide which hosts are in the network, and in what state.
 #[derive(Debug, Default)]
@@ -70,8 +70,6 @@ pub(super) struct Hosts {
     /// That host's ID; `None` in the default, which has no hosts.
     own: Option<HostId>,
     pub(super) by_id: OrdMap<HostId, Host>,
-    /// The hosts whose claims have no owner keys.
-    pub(super) older: BTreeSet<HostId>,
     pub(super) numbers: BTreeSet<u8>,
 }
 
@@ -87,12 +85,9 @@ impl Hosts {
         };
         let removed = state.leases.keys().filter(|id| !state.hosts.contains_key(*id));
         let ids = state.hosts.keys().chain(removed);
-        // Owner keys came with the same version as this feature.
-        let older = Feature::SlotVolumes.hosts_without(state);
         Self {
             own: Some(own.clone()),
             by_id: ids.map(|id| (id.clone(), describe(id))).collect(),
-            older: older.map(|host| HostId::new(&host.id)).collect(),
             numbers: numbers.values().copied().collect(),
         }
     }

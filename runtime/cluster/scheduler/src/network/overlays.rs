@@ -12,7 +12,7 @@ use super::setting::{build_guarded, overlapping_route};
 use super::{Claim, TunnelDocument, offsets_from_hash};
 use crate::causes::NetworkCause;
 use crate::model::services::{self, Service};
-use crate::model::{CommandError, Feature, State, TransactionBuilder, budget, keys};
+use crate::model::{CommandError, State, TransactionBuilder, budget, keys};
 
 /// Each overlay needs rules on every host. Further ones are refused.
 const MAX_OVERLAYS: usize = 512;
@@ -36,13 +36,9 @@ pub(super) fn require_overlay<'a>(state: &'a State, id: &str) -> Result<&'a Over
 ///
 /// # Errors
 ///
-/// If the network is off or works on no host, or a host's version is too old.
+/// If the network is off or works on no host.
 pub fn check_overlays_allowed(state: &State) -> Result<(), CommandError> {
     require_range(state)?;
-    if let Some(old) = Feature::Network.hosts_without(state).next() {
-        let host_name = old.name.clone();
-        return Err(CommandError::conflict(NetworkCause::HostLacksOverlays { host_name }));
-    }
 
     let tunnels = &state.network.tunnels;
     if !tunnels.is_empty() && tunnels.values().all(|tunnel| tunnel.problem.is_some()) {
@@ -238,7 +234,7 @@ pub fn remove_overlay(state: &State, id: &str) -> Result<Transaction, CommandErr
     let mut writes = TransactionBuilder::default();
     writes
         .if_key_unchanged(keys::claim_guard(id), guard)
-        .if_key_unchanged(services::keys::guard(), state.guards.get(&Feature::Services))
+        .if_key_unchanged(services::keys::guard(), state.services.lock.as_ref())
         .delete(keys::overlay(id));
     if guard.is_some() {
         writes.delete(keys::claim_guard(id));

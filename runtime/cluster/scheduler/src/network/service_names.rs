@@ -3,13 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
-use berth_wire::ids::{HostId, ServiceId, TaskId};
+use berth_wire::ids::{ServiceId, TaskId};
 use berth_wire::labels::NEIGHBOURS_LABEL;
 use berth_wire::maps::CollectMap as _;
 use berth_wire::network::owner::{NameOwner, ambiguity_warning, project_of};
 use berth_wire::network::{Overlay, SharedMap};
 
-use super::Claim;
 use crate::model::State;
 use crate::model::services::task_names::{SLOT_PLACEHOLDER, alias_pattern, expand_alias, slot_name};
 use crate::model::services::{Service, TaskRef};
@@ -62,22 +61,6 @@ pub(super) fn add_owners_and_replicas(state: &State, service: &Service, table: &
         attached.add_replicas(state, &addresses, table);
         attached.add_owners(&addresses, table);
     }
-}
-
-/// The claims of an older host have no owner keys, so the labels in its status give the project.
-pub(super) fn owners_on_older_host(state: &State, host: &HostId, claim: &Claim, overlay: &Overlay) -> Vec<String> {
-    let container = state
-        .containers_listed_on(host)
-        .find(|one| claim.container.as_ref().is_some_and(|id| one.id == *id));
-    let project = container.and_then(|container| project_of(&container.labels));
-    let Some(project) = project.or_else(|| project_of(&overlay.labels)) else {
-        return Vec::new();
-    };
-    claim
-        .names
-        .iter()
-        .map(|name| NameOwner::Project(project).key(name))
-        .collect()
 }
 
 /// A warning for each name of the service `id` that another project has in the same overlay.

@@ -10,7 +10,7 @@ use berth_wire::reasons::NetworkProblem;
 use super::findings::Findings;
 use super::{MemberFault, Observations, OwnHost, Standing, containers, cut_off, hosts, memory_kills};
 use crate::causes::problems::{Advice, HostProblem};
-use crate::model::{Feature, State};
+use crate::model::State;
 
 pub(super) fn cluster_subject() -> Subject {
     Subject::new(SubjectKind::Cluster, "")
@@ -159,12 +159,5 @@ pub(super) fn examine_alerts(state: &State, findings: &mut Findings) {
             .add(ProblemKind::AlertsFailing, cluster_subject(), Severity::Warning, cause)
             .since(Some(failure.since))
             .advise([Advice::ShowAlerts]);
-    }
-    for host in Feature::Alerts.hosts_without(state) {
-        let subject = hosts::subject_of(state, &HostId::new(&host.id));
-        let cause = HostProblem::LacksAlerts {
-            version: host.version.clone(),
-        };
-        findings.add(ProblemKind::HostLacksAlerts, subject, Severity::Warning, cause);
     }
 }

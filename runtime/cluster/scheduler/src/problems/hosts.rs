@@ -7,7 +7,7 @@ use berth_wire::problems::{ProblemKind, Severity, Subject, SubjectKind};
 use super::Observations;
 use super::findings::{Clock, Findings, serious_if};
 use crate::causes::problems::{Advice, HostProblem};
-use crate::model::{HostMonitoring, State};
+use crate::model::{HostMonitoring, State, version};
 
 /// Berth is back within this many seconds of a restart or an upgrade. A longer stop is a problem.
 const MAX_RESTART_SECS: i64 = 30;
@@ -79,6 +79,14 @@ pub(super) fn examine(state: &State, observations: &Observations, id: &HostId, f
             Severity::Warning,
             HostProblem::Unconfirmed,
         );
+    }
+    if let Some(host) = state.hosts.get(id)
+        && state.is_host_ready(id)
+        && version::is_outdated(state, host)
+    {
+        let version = host.version.clone();
+        let cause = HostProblem::Outdated { version };
+        findings.add(ProblemKind::HostOutdated, subject(), Severity::Serious, cause);
     }
     if state.faults.get(id).is_some_and(|faults| faults.is_behind) {
         findings.add(

@@ -120,12 +120,7 @@ pub fn explain_rejection(state: &State, name: &str) -> Option<Advised<PlacementR
 
 /// Whether the scheduler has evaluated the container since its host's settings last changed.
 fn is_plan_current(state: &State, container: &Container) -> bool {
-    // Check that the scheduler's decision is newer than the host's settings only if all hosts run a recent
-    // version: older schedulers do not rewrite an unchanged decision.
-    let settings = container
-        .host()
-        .and_then(|host| state.settings.get(host))
-        .filter(|_| state.supports_handover());
+    let settings = container.host().and_then(|host| state.settings.get(host));
     settings
         .zip(container.plan.as_ref())
         .is_none_or(|(settings, plan)| plan.index >= settings.index)

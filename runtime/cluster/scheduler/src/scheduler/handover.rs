@@ -82,14 +82,7 @@ impl<'a> SchedulingRound<'a, '_> {
             .into_iter()
             .map(|(host, error)| (host.clone(), error.clone()))
             .collect_map();
-        // A handover creates the new instance before the old one stops. In a cluster that does not support that, the
-        // old instance is removed first.
-        let relocation = if state.supports_handover() {
-            Relocation::Handover(&failed)
-        } else {
-            Relocation::Recreate
-        };
-        self.relocate(group, host, &choice.reasons, relocation);
+        self.relocate(group, host, &choice.reasons, Relocation::Handover(&failed));
     }
 
     /// Why a drain or rebalance leaves the group where it is. `since` is the store index of that command.

@@ -9,18 +9,14 @@ use berth_wire::transaction::Transaction;
 
 use super::agenda::Agenda;
 use super::moves::PlanNote;
-use super::timers::{HostLosses, Timer, Timers};
+use super::timers::{HostLosses, Timers};
 use crate::containers::group::colocation_groups;
-use crate::model::parts::start_splitting;
-use crate::model::{Container, ContainerState, Feature, Plan, State, TransactionBuilder, keys};
+use crate::model::{Container, ContainerState, Plan, State, TransactionBuilder, keys};
 use crate::network::delete_orphans;
 use crate::placement::ResourceLedger;
 
 /// Maximum transactions per scheduling pass; the rest are deferred to the next pass.
 const MAX_TRANSACTIONS: usize = 1_000;
-/// Milliseconds that a host running an older Berth version gets to correct its container records after a
-/// restore from backup. Longer than one lease TTL.
-const RESTORE_GRACE_MS: u64 = 15_000;
 
 /// The inputs and decisions of one scheduling pass. Capacity freed by moving a container is not reused until
 /// the next pass, because the store may reject the move.
@@ -74,8 +70,6 @@ impl<'a, 't> SchedulingRound<'a, 't> {
         self.reconcile_volume_moves(&groups);
         self.reconcile_restores(&groups, wall_clock);
 
-        let guard = start_splitting(self.state, || self.new_transaction());
-        self.transactions.extend(guard);
         self.delete_orphaned_evictions();
         self.unregister_lost_hosts();
         self.unmark_restored_hosts();
@@ -178,21 +172,12 @@ impl<'a, 't> SchedulingRound<'a, 't> {
         }
     }
 
-    /// Deletes the "restored from backup" marker of hosts that have left the cluster, or whose Berth version
-    /// is too old to know the marker. Other hosts delete their own.
+    /// Deletes the "restored from backup" marker of hosts that have left the cluster. Other hosts delete their own.
     fn unmark_restored_hosts(&mut self) {
         let state = self.state;
-        for host in state.restored.keys() {
-            let timer = Timer::HostReturned(host.clone());
-            let is_done = state.hosts.get(host).is_none_or(|document| {
-                !Feature::Handover.is_supported_by(document)
-                    && state.is_host_ready(host)
-                    && self.timers.has_elapsed(timer, RESTORE_GRACE_MS)
-            });
-            if is_done {
-                let mut writes = self.new_transaction();
-                self.queue_transaction(writes.delete(keys::document_key("restored", host)));
-            }
+        for host in state.restored.keys().filter(|host| !state.hosts.contains_key(*host)) {
+            let mut writes = self.new_transaction();
+            self.queue_transaction(writes.delete(keys::document_key("restored", host)));
         }
     }
 

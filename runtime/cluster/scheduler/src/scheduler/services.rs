@@ -27,7 +27,7 @@ use super::agenda::{Agenda, Conditions};
 use super::round::SchedulingRound;
 use super::timers::Timer;
 use crate::model::excerpt::MAX_BATCH_BYTES;
-use crate::model::{Feature, State, Stored, TransactionBuilder};
+use crate::model::{State, Stored, TransactionBuilder};
 use crate::services::constraints::SlotId;
 use crate::services::endpoints::reconcile_endpoints;
 use crate::services::order::held_versions;
@@ -77,7 +77,7 @@ impl<'a> SchedulingRound<'a, '_> {
             transactions.extend(Records::current(state).into_transaction(base_transaction.clone()));
         }
         let are_records_stale = !transactions.is_empty();
-        if !Feature::Services.is_used(state) {
+        if state.services.lock.is_none() {
             agenda.is_shared_data_due = are_records_stale;
             return transactions;
         }
@@ -259,7 +259,7 @@ impl<'a> SchedulingRound<'a, '_> {
     /// Starts a transaction that fails if a document may have gained a user that the view does not show yet.
     fn new_cleanup_transaction(&self) -> TransactionBuilder {
         let mut writes = self.new_transaction();
-        writes.if_key_unchanged(keys::guard(), self.state.guards.get(&Feature::Services));
+        writes.if_key_unchanged(keys::guard(), self.state.services.lock.as_ref());
         writes
     }
 }

@@ -22,8 +22,6 @@ const STANDBY_SEARCH_INTERVAL_MS: u64 = 2_000;
 pub(super) enum Timer {
     /// Measures how long a host has been without its liveness lease.
     HostLost(HostId),
-    /// Measures how long a host has held its lease again since the store was restored from a backup.
-    HostReturned(HostId),
     /// Measures how long the cluster has had no active scheduler since the given leadership term.
     NoScheduler(u64),
     /// Measures how long a create request has stayed unscheduled under the current scheduler.

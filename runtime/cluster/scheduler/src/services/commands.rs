@@ -51,10 +51,8 @@ pub struct Deploy {
 /// Builds the transaction that creates a service. Without a name in its spec, the service is named after its ID.
 ///
 /// # Errors
-/// If a host does not support services, the name or a port is in use, or a limit is reached.
+/// If the name or a port is in use, or a limit is reached.
 pub fn create_service(state: &State, id: &ServiceId, deploy: &Deploy) -> Result<Transaction, CommandError> {
-    guard::check_supported(state)?;
-
     let name = match deploy.parsed.name.as_str() {
         "" => format!("service-{id:.8}"),
         name => name.to_owned(),
@@ -342,7 +340,7 @@ fn is_same_but_for_replicas(state: &State, service: &Service, parsed: &ParsedSpe
     };
     let unscaled = Settings {
         replicas: current.settings.replicas,
-        // These follow from labels, which another version may have read differently.
+        // These follow from labels, which are compared as part of the spec.
         min_drain_ms: current.settings.min_drain_ms,
         max_drain_ms: current.settings.max_drain_ms,
         https: current.settings.https.clone(),
@@ -471,10 +469,6 @@ fn write_service(state: &State, service: &Service, revision: &Revision) -> Resul
     check_writers(state, service, &revision.spec)?;
 
     let mut writes = TransactionBuilder::default();
-    // Each of these features must be supported by all hosts, whose versions may differ.
-    for (feature, subject) in guard::used_features(&service.current.settings, revision) {
-        feature.require(state, subject, &mut writes.0)?;
-    }
 
     // `guard::finish` detects only changes of services and secrets. An overlay or unused secret data can be deleted
     // without such a change, so each gets a condition of its own.
@@ -610,7 +604,7 @@ pub(crate) mod tests {
     /// One host, on which a container publishes port 30001, and the service `web`.
     fn cluster_with(web: &Deploy) -> State {
         let mut state = State::default();
-        let host = json!({ "id": "a", "name": "a", "port": 2377, "facts": { Feature::Services.attribute(): "1" } });
+        let host = json!({ "id": "a", "name": "a", "port": 2377 });
         let status = json!({ "inventory": { "reserved": { "ports": ["30001/tcp"] } } });
         state.apply(&document_key("hosts", "a"), Some(&host.to_string()), 1);
         state.apply(&document_key("status", "a"), Some(&status.to_string()), 2);
@@ -779,34 +773,6 @@ pub(crate) mod tests {
                 create_service(&state, &ServiceId::new("new"), &new).is_ok(),
                 is_caused_by_web,
                 "{wanted}"
-            );
-        }
-    }
-
-    #[test]
-    fn an_old_host_blocks_each_newer_feature() {
-        let state = cluster_with(&deploy("1", 1, &[]));
-        assert!(!Feature::ServicesV2.is_used(&state));
-        let cases = json!([
-            ["Mode.GlobalJob", {}, "a job"],
-            ["Labels", { "berth.volumes": "data" }, "berth.volumes"],
-            ["TaskTemplate.ContainerSpec.Labels", { "berth.options": "{}" }, "berth.options"],
-            ["TaskTemplate.ContainerSpec.Labels", { "berth.alias": "db" }, "a Compose stack"],
-            ["TaskTemplate.ContainerSpec.Labels", { "berth.compose.hooks": "{}" }, "post_start or pre_stop"],
-            ["TaskTemplate.ContainerSpec.Env", [r#"A={{"{{"}}"#], "an escape in a template"],
-            ["TaskTemplate.Placement.Preferences", [{ "Spread": { "SpreadDescriptor": "node.labels.a" } }],
-                "a placement preference"],
-        ]);
-        for (path, value, feature) in serde_json::from_value::<Vec<(String, Value, String)>>(cases).unwrap() {
-            let error = create_service(
-                &state,
-                &ServiceId::new("new"),
-                &deploy_spec("2", &spec_with(&path, value)),
-            )
-            .unwrap_err();
-            assert!(
-                matches!(error, CommandError::Conflict(_)) && error.to_string().starts_with(&feature),
-                "{error:?}"
             );
         }
     }

@@ -45,11 +45,6 @@ pub struct Schedule {
     zone: Zone,
 }
 
-/// Whether a valid schedule has neither a zone nor a name, which older versions cannot read.
-pub(crate) fn is_five_fields(text: &str) -> bool {
-    !text.contains(ZONE_PREFIX) && !text.contains('@')
-}
-
 /// The zone of a schedule, and the rest of its text.
 fn split_zone(text: &str) -> Result<(Zone, &str), String> {
     let Some(text) = text.strip_prefix(ZONE_PREFIX) else {

@@ -32,7 +32,7 @@ pub(crate) fn reconcile_endpoints(
     let wanted = spec.and_then(|spec| wanted_balancer(state, service, spec, tasks));
     let mut writes = begin.clone();
     let balancers = &state.layout.balancers;
-    balancers.write(&service.id, wanted.as_ref(), state.splits_documents(), &mut writes);
+    balancers.write(&service.id, wanted.as_ref(), &mut writes);
     transactions.extend(writes.build_unless_empty());
     transactions
 }

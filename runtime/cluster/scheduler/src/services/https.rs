@@ -21,7 +21,7 @@ pub use crate::model::https::{
     Account, Certificate, Failure, FailureKind, Https, HttpsState, NameRecord, Order, Owner, ProxyStatus, Route,
 };
 use crate::model::https::{host_key, setting_key};
-use crate::model::{Feature, State, TransactionBuilder};
+use crate::model::{State, TransactionBuilder};
 
 /// Every host holds a certificate for each name. Further names are refused.
 const MAX_NAMES: usize = 500;
@@ -147,14 +147,11 @@ pub fn local_endpoints(state: &State, host: &HostId) -> BTreeSet<(SocketAddrV4, 
 }
 
 /// Stores the setting. Even an unchanged one ends the backoff of every name.
-///
-/// # Errors
-/// If a host's version is too old.
-pub fn put_setting(state: &State, setting: &HttpsSetting) -> Result<Transaction, CommandError> {
-    Feature::Https.check(state, "HTTPS")?;
+#[must_use]
+pub fn put_setting(state: &State, setting: &HttpsSetting) -> Transaction {
     let mut writes = TransactionBuilder::default();
     writes.if_key_unchanged(setting_key(), state.https.setting.as_ref());
-    Ok(writes.set(setting_key(), setting).build())
+    writes.set(setting_key(), setting).build()
 }
 
 /// The write that makes the store show what a host's proxy has, unless it does. `status` is `None` without a proxy.

@@ -16,7 +16,7 @@ use super::releases::short_line;
 use super::{HeldData, OrderRecord, Secret, Service, ServiceState, StampedImage, Stamps, keys};
 use crate::CommandError;
 use crate::causes::OrderCause;
-use crate::model::{Feature, State, TransactionBuilder};
+use crate::model::{State, TransactionBuilder, version};
 
 /// The record of a project without services outlasts the builds that began before its `down`. Then it is deleted.
 const UNUSED_RECORD_TTL_SECONDS: u64 = 24 * 3600;
@@ -34,13 +34,25 @@ pub enum Subject<'a> {
     Shared,
 }
 
-/// Gives a command the next number, which it has once the transaction is committed. `None` while a host would ignore
-/// numbers, and for the `down` of a project that has neither services nor a deploy under way.
-#[must_use]
-pub fn take_number(state: &State, project: &str, command: Command, now: i64) -> Option<(Transaction, Ticket)> {
+/// Gives a command the next number, which it has once the transaction is committed. `None` for the `down` of a project
+/// that has neither services nor a deploy under way.
+///
+/// # Errors
+/// A conflict for `up` while a host has yet to be upgraded.
+pub fn take_number(
+    state: &State,
+    project: &str,
+    command: Command,
+    now: i64,
+) -> Result<Option<(Transaction, Ticket)>, CommandError> {
     let is_known = state.services.order.contains_key(project) || has_services(state, project);
-    if !Feature::Teams.is_everywhere(state) || !is_record_name(project) || (command == Command::Down && !is_known) {
-        return None;
+    if !is_record_name(project) || (command == Command::Down && !is_known) {
+        return Ok(None);
+    }
+
+    let mut writes = TransactionBuilder::default();
+    if command == Command::Up {
+        version::require(state, &mut writes)?;
     }
 
     let mut record = read(state, project);
@@ -53,7 +65,7 @@ pub fn take_number(state: &State, project: &str, command: Command, now: i64) -> 
         time: now,
         ..Ticket::default()
     };
-    Some((with_record(state, project, &record, Transaction::default()), ticket))
+    Ok(Some((with_record(state, project, &record, writes.build()), ticket)))
 }
 
 /// Makes a client's ticket fit for a key and for messages.

@@ -8,11 +8,9 @@ use std::net::Ipv4Addr;
 use std::time::Duration;
 
 use berth_wire::ids::{HostId, TaskId};
-use berth_wire::network::{MeshPort, SharedMap};
+use berth_wire::network::SharedMap;
 
-use super::Task;
 use super::agent::{LocalTask, LocalTasks};
-use super::restore::SavedService;
 use crate::model::{RunState, State};
 
 /// Between calls of [`OwnEndpoints::expire`].
@@ -99,32 +97,8 @@ impl OwnEndpoints {
         addresses_of(task).any(|used| used == address)
     }
 
-    /// Holds for a stopped task an address to which `mesh` sends only its service's traffic. An earlier version has
-    /// saved its mesh but held nothing, and without quorum no host would learn of a new address.
-    pub fn hold_served_address(&mut self, task: &Task, saved: &SavedService, mesh: &[MeshPort]) {
-        let revision = saved.revisions.get(&task.revision);
-        let keeps_address = revision.is_none_or(|revision| revision.spec.network_mode != "bridge");
-        if keeps_address || self.holders.values().any(|id| *id == task.id) {
-            return;
-        }
-
-        let service_ports = &saved.service.current.settings.ingress;
-        let is_only_for_service = |address: &Ipv4Addr| {
-            let mut leading_there = mesh.iter().filter(|mesh_port| mesh_port.served.contains(address));
-            leading_there.all(|mesh_port| service_ports.contains(&mesh_port.port))
-        };
-        let mut served = mesh
-            .iter()
-            .flat_map(|mesh_port| mesh_port.served.intersection(&mesh_port.endpoints));
-        if let Some(&address) =
-            served.find(|address| !self.holders.contains_key(*address) && is_only_for_service(address))
-        {
-            self.holders.insert(address, task.id.clone());
-        }
-    }
-
     fn hold(&mut self, state: &State, address: Ipv4Addr, id: &TaskId) {
-        // After an upgrade, tasks serve that were never held. Even the hosts that are lost now may know of those.
+        // Even the hosts that are lost now may know the address of a task that already serves.
         let has_served = state.services.task(id).is_some_and(super::TaskRef::is_serving);
         let lost = state
             .hosts

@@ -14,7 +14,7 @@ use super::commands::{self, live_service};
 use super::template::{slot_in_name, volume_pattern};
 use super::{Protection, Service, guard, keys};
 use crate::causes::ProtectionCause;
-use crate::model::{CommandError, Feature, State, Stored, TransactionBuilder};
+use crate::model::{CommandError, State, Stored, TransactionBuilder};
 
 /// Further projects are refused, because every host keeps their names on disk.
 const MAX_PROTECTED_PROJECTS: usize = 1_000;
@@ -40,7 +40,6 @@ pub fn protect(state: &State, project: &str) -> Result<Transaction, CommandError
         }
         writes.set(keys::protection(project), &Protection::default());
     }
-    Feature::Teams.require(state, "protecting a project", &mut writes.0)?;
     Ok(guard::finish(state, &mut writes))
 }
 

@@ -10,8 +10,8 @@ use super::constraints::query::{TaskQuery, count_by_host};
 use super::constraints::{is_bound, sort_by_slot};
 use super::{Phase, Service, TaskRef, keys};
 use crate::CommandError;
-use crate::causes::{Cause, InputCause, TaskCause, asked_for};
-use crate::model::{Feature, MoveOrder, State, TransactionBuilder};
+use crate::causes::{Cause, InputCause, TaskCause};
+use crate::model::{MoveOrder, State, TransactionBuilder};
 use crate::placement::ResourceLedger;
 
 /// Seconds after which an order expires, which cancels a replacement that has not taken over.
@@ -27,13 +27,10 @@ enum Goal {
 }
 
 /// Proposes moves of replicas that even out the hosts, to be made in order, at most one for each slot. There are none
-/// under the strategy `binpack`, which is unbalanced by design, or while a host's version is too old for moves.
+/// under the strategy `binpack`, which is unbalanced by design.
 #[must_use]
 pub fn propose_moves(state: &State) -> Vec<MoveRow> {
-    if state.strategy == Strategy::Binpack
-        || state.services.tasks.is_empty()
-        || Feature::ServicesV2.check(state, asked_for::REBALANCE).is_err()
-    {
+    if state.strategy == Strategy::Binpack || state.services.tasks.is_empty() {
         return Vec::new();
     }
 
@@ -66,7 +63,6 @@ pub fn propose_moves(state: &State) -> Vec<MoveRow> {
 
 /// The name of each replica that no rebalance can move now, with the reason.
 pub(crate) fn unmovable_slots(state: &State) -> Vec<(String, Cause)> {
-    let support = Feature::ServicesV2.check(state, asked_for::REBALANCE);
     let mut unmovable = Vec::new();
     for (id, mut tasks) in state.services.tasks_by_service() {
         let Some(service) = state.services.all.get(id) else {
@@ -77,12 +73,9 @@ pub(crate) fn unmovable_slots(state: &State) -> Vec<(String, Cause)> {
         tasks.retain(|TaskRef { task, .. }| !task.is_retired() && task.slot != 0 && task.iteration.is_none());
         sort_by_slot(&mut tasks);
         for slot in tasks.chunk_by(is_same_slot) {
-            let reason = match (movable_task(state, service, slot), &support) {
-                (Err(reason), _) => reason.into(),
-                (Ok(_), Err(unsupported)) => unsupported.cause().clone(),
-                (Ok(_), Ok(())) => continue,
-            };
-            unmovable.push((format!("{}.{}", service.name, slot[0].task.slot), reason));
+            if let Err(reason) = movable_task(state, service, slot) {
+                unmovable.push((format!("{}.{}", service.name, slot[0].task.slot), reason.into()));
+            }
         }
     }
     unmovable
@@ -95,11 +88,9 @@ fn is_same_slot(first: &TaskRef<'_>, second: &TaskRef<'_>) -> bool {
 /// Stores a request that the scheduler replace a slot's task on the host `to`. `reference` is `SERVICE_ID.SLOT`.
 ///
 /// # Errors
-/// If a host's version is too old, the slot or host does not exist, or the slot cannot move now.
+/// If the slot or host does not exist, or the slot cannot move now.
 pub fn order_move(state: &State, reference: &str, to: &HostId) -> Result<Transaction, CommandError> {
     let mut writes = TransactionBuilder::default();
-    Feature::ServicesV2.require(state, asked_for::REBALANCE, &mut writes.0)?;
-
     let not_found = || {
         CommandError::not_found(InputCause::UnknownSlot {
             reference: reference.to_owned(),

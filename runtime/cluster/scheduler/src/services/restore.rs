@@ -18,7 +18,7 @@ use super::ownership::needed_versions;
 use super::secrets::with_same_name;
 use super::stopping::last_change;
 use super::{Change, Desired, Port, Revision, Secret, Service, Task, guard, keys};
-use crate::model::{Agent, Feature, RunState, State, Stored, TransactionBuilder};
+use crate::model::{Agent, RunState, State, Stored, TransactionBuilder};
 
 /// Each task takes two of a transaction's 100 conditions and writes. The others follow in the next one.
 const MAX_TASKS_PER_WRITE: usize = 40;
@@ -59,15 +59,6 @@ fn deployed_revisions(service: &Service) -> impl Iterator<Item = &str> {
     service
         .kept_deployments()
         .map(|deployment| deployment.revision.as_str())
-}
-
-fn used_features(saved: &SavedService) -> BTreeSet<Feature> {
-    let uses = saved.service.kept_deployments().flat_map(|deployment| {
-        let revisions = saved.revisions.values();
-        revisions.flat_map(move |revision| guard::used_features(&deployment.settings, revision))
-    });
-    let stops = saved.service.is_stopped.then_some(Feature::Projects);
-    uses.map(|(feature, _)| feature).chain(stops).collect()
 }
 
 /// What the disk should hold: the services of `local` and of the host's active tasks, and the stopped ones that last
@@ -260,14 +251,7 @@ fn restore_service(
         return None;
     }
 
-    // Mark the features as used without checking that all hosts support them. The tasks run already, even if the
-    // restored store lists hosts of older versions.
     let mut writes = TransactionBuilder::default();
-    let features = saved.into_iter().flat_map(used_features);
-    for feature in features.filter(|feature| !feature.is_used(state)) {
-        feature.mark_used(&mut writes);
-    }
-
     let mut revisions: BTreeSet<&str> = lost_service.iter().flat_map(deployed_revisions).collect();
     revisions.extend(tasks.iter().map(|task| task.revision.as_str()));
     for id in revisions {
@@ -610,16 +594,5 @@ mod tests {
         store.delete("services/s");
         assert_eq!(write_back(&store.state, agent(), &local, &saved), None);
         assert!(services_to_save(&store.state, &HOST, &local, &saved).is_empty());
-    }
-
-    #[test]
-    fn second_guard_returns_only_with_a_service_that_needs_it() {
-        for is_job in [false, true] {
-            let (mut store, local, mut saved) = after_restore(100);
-            let service = Arc::make_mut(&mut saved.get_mut("s").unwrap().service);
-            service.current.settings.job = is_job.then(crate::services::Job::default);
-            settle(&mut store, &local, &saved);
-            assert_eq!(Feature::ServicesV2.is_used(&store.state), is_job);
-        }
     }
 }

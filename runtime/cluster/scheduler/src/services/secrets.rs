@@ -82,7 +82,6 @@ pub fn put_secret(state: &State, secret: &Secret, sealed: Option<&str>) -> Resul
 }
 
 fn check_new(state: &State, secret: &Secret) -> Result<(), CommandError> {
-    guard::check_supported(state)?;
     if !is_valid_name(&secret.name) {
         let message = format!(
             "invalid name, only {MAX_NAME_BYTES} [a-zA-Z0-9-_.] characters allowed, and the start and end character \

@@ -7,7 +7,7 @@ use super::constraints::restart::{has_given_up, has_succeeded};
 use super::jobs::{cron_of, job_progress};
 use super::{Service, guard, keys};
 use crate::CommandError;
-use crate::model::{Feature, State, Stored, TransactionBuilder};
+use crate::model::{State, Stored, TransactionBuilder};
 
 /// Stops or starts the service with this name or ID. `now` is in Unix nanoseconds.
 ///
@@ -26,7 +26,6 @@ pub fn set_stopped(state: &State, reference: &str, is_stopped: bool, now: i64) -
 
     // Without tasks, only the record says where its data is.
     let mut writes = super::binds::before_removal(state, old);
-    Feature::Projects.require(state, "stopping or starting a service", &mut writes.0)?;
 
     let service = Service {
         is_stopped,

@@ -84,16 +84,6 @@ pub(super) fn is_per_slot(text: &str) -> bool {
     text.contains(".Task.Slot")
 }
 
-/// Whether a template of a valid `ContainerSpec` has an escape.
-pub(super) fn has_escape(container: &ContainerSpec) -> bool {
-    let mut is_found = container.env.iter().any(|variable| variable.contains(ESCAPE));
-    container.clone().map_templates(|_, text| {
-        is_found |= text.contains(ESCAPE);
-        String::new()
-    });
-    is_found
-}
-
 impl<'a> Context<'a> {
     pub(super) fn new(state: &'a State, service: &'a Service, task: &'a Task, host: Option<&'a HostId>) -> Self {
         let architecture = host.and_then(|host| state.hosts.get(host)?.facts.get("architecture"));

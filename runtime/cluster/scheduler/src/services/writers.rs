@@ -1,5 +1,4 @@
-//! A volume has one writer unless the user says otherwise. Everything here follows from the stored spec, so it also
-//! holds for services that an older version deployed.
+//! A volume has one writer unless the user says otherwise. Everything here follows from the stored spec.
 
 mod lookalikes;
 pub(super) mod replicas;
@@ -8,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use berth_wire::docker::{Mount, VolumeKind};
 use berth_wire::host_paths::holds_files;
-use berth_wire::ids::{HostId, ServiceId};
+use berth_wire::ids::ServiceId;
 use berth_wire::message::Message;
 
 use super::parse::Options;
@@ -16,7 +15,7 @@ use super::template::{expand, is_per_task};
 use super::{Service, Switch, Task, TaskSpec};
 use crate::CommandError;
 use crate::causes::WriterCause;
-use crate::model::{Feature, State};
+use crate::model::State;
 
 /// The volumes and host paths in which a task may change data that its successor gets. They may contain templates.
 pub(crate) fn written_sources(spec: &TaskSpec) -> BTreeSet<String> {
@@ -106,7 +105,7 @@ pub fn writer_warnings(state: &State, id: &ServiceId) -> Vec<Message> {
     warnings.into_iter().flatten().map(Message::from).collect()
 }
 
-/// Warns a writer that asks for start-first. It gets stop-first instead, unless an older host does not enforce that.
+/// Warns a writer that asks for start-first. It gets stop-first instead.
 fn start_first_warning(state: &State, service: &Service) -> Option<WriterCause> {
     let settings = &service.current.settings;
     let asks_for_start_first = settings.update.starts_first || settings.rollback.starts_first;
@@ -116,55 +115,13 @@ fn start_first_warning(state: &State, service: &Service) -> Option<WriterCause> 
 
     let source = exclusive_sources(state, service, &service.current.revision).pop_first()?;
     let service_name = service.name.clone();
-    Some(match Feature::SlotVolumes.hosts_without(state).next() {
-        Some(older) => WriterCause::OverlapsOnOlderHost {
-            service_name,
-            source,
-            older_host: older.name.clone(),
-        },
-        None => WriterCause::StopsFirst { service_name, source },
-    })
+    Some(WriterCause::StopsFirst { service_name, source })
 }
 
 /// Refuses a spec that asks for a second writer. Docker's client would drop a warning about a stack's new service.
 pub(super) fn check_writers(state: &State, service: &Service, spec: &TaskSpec) -> Result<(), CommandError> {
     lookalikes::check(state, service, spec)?;
-    replicas::check(state, service, spec)?;
-    match certain_overlap(state, service, spec) {
-        Some(overlap) => Err(CommandError::conflict(overlap)),
-        None => Ok(()),
-    }
-}
-
-/// Finds a start-first replacement of a writer that neither the scheduler nor the task's host would turn into
-/// stop-first, since both have an older version.
-fn certain_overlap(state: &State, service: &Service, spec: &TaskSpec) -> Option<WriterCause> {
-    let is_older = |id: &HostId| {
-        let host = state.hosts.get(id);
-        host.is_some_and(|host| !Feature::SlotVolumes.is_supported_by(host))
-    };
-    let has_current_scheduler = state.scheduler.as_ref().is_some_and(|role| !is_older(&role.host));
-    if has_current_scheduler || Switch::Overlap.is_on(service) {
-        return None;
-    }
-
-    let settings = &service.current.settings;
-    let replaces_tasks = settings.job.is_none() && settings.replicas != Some(0);
-    if !replaces_tasks || !service.rollout_policy().starts_first {
-        return None;
-    }
-
-    let source = written_sources(spec).pop_first()?;
-    let tasks = state.services.tasks.values().filter(|task| task.service == service.id);
-    let replaced = tasks.filter(|task| !task.is_retired() && task.revision != service.current.revision);
-    let host = replaced
-        .filter_map(|task| task.host.as_ref())
-        .find(|host| is_older(host))?;
-    Some(WriterCause::OverlapsOnOlderHost {
-        service_name: service.name.clone(),
-        source,
-        older_host: state.host_name(host).to_owned(),
-    })
+    replicas::check(state, service, spec)
 }
 
 /// Whether the user has said that the service's data needs no protection from other slots and services.

@@ -8,7 +8,7 @@ use berth_wire::ids::{ContainerId, HostId};
 use berth_wire::transaction::{Transaction, Write};
 use serde::Serialize;
 
-use crate::model::{Feature, to_json};
+use crate::model::to_json;
 use crate::report::explain_placements;
 use crate::tests::problem_watch::ProblemWatch;
 use crate::tests::{container_id, host_id};
@@ -194,17 +194,6 @@ impl Cluster {
             cpus: 2,
             memory: 4 * GIB,
             takes_containers: true,
-            facts: [
-                Feature::Handover,
-                Feature::Services,
-                Feature::ServicesV2,
-                Feature::SlotVolumes,
-                Feature::SplitDocuments,
-                Feature::Projects,
-                Feature::Backups,
-            ]
-            .map(Feature::advertisement)
-            .into(),
             ..HostDocument::default()
         };
         change(&mut document);

@@ -281,30 +281,6 @@ fn failover_skips_a_failing_host_and_retries_on_the_last_one() {
 }
 
 #[test]
-fn drain_removes_the_old_instance_first_without_handover_support() {
-    let mut cluster = Cluster::with_hosts(&["a", "b"]);
-    cluster.set_host_document("a", |host| host.facts.clear());
-    for name in ["1", "2", "idle"] {
-        cluster.run_container(&request_preferring_host(name, "a"));
-    }
-    cluster.container_status_mut("a", "idle").run_state = RunState::Ended;
-    cluster.wait(0);
-    cluster.set_availability("a", Availability::Drain);
-    cluster.wait(0);
-    let engine_steps = cluster.steps.iter().filter(|step| !step.contains("Start"));
-    assert_eq!(
-        engine_steps.collect::<Vec<_>>(),
-        ["a Remove 1", "b Create 1", "a Remove 2", "b Create 2"]
-    );
-    assert_eq!([cluster.hosts_running("1"), cluster.hosts_running("2")], [["b"]; 2]);
-    assert_eq!(
-        cluster.explain_placement("1").reasons[0],
-        "moved from a, which was drained"
-    );
-    assert_eq!(cluster.explain_placement("idle").stays, "it does not run");
-}
-
-#[test]
 fn drain_does_not_stop_a_container_without_a_target_host() {
     let mut cluster = Cluster::with_hosts(&["a", "b"]);
     cluster.run_container(&named_request("web"));
@@ -385,17 +361,6 @@ fn after_a_restore_containers_wait_until_their_host_has_confirmed_them_or_is_rem
     cluster.wait(0);
     cluster.lose_hosts(&["a"]);
     assert_eq!(cluster.explain_placement("web").host, "b");
-
-    // A host running an older version cannot confirm its containers after a restore, so the scheduler stops
-    // waiting for it after a grace period.
-    let mut cluster = restored();
-    cluster.set_host_document("a", |host| host.facts.clear());
-    cluster.stalled.insert("a");
-    cluster.revive("a");
-    for (time, marks) in [(0, 1), (9_000, 1), (9_000, 0)] {
-        cluster.wait(time);
-        assert_eq!(cluster.state.restored.len(), marks);
-    }
 
     let mut cluster = restored();
     cluster.put(&keys::document_key("hosts", "a"), None);

@@ -4,7 +4,6 @@ mod addresses;
 mod held;
 mod incremental;
 mod liveness;
-mod owners;
 mod paths;
 mod probes;
 
@@ -15,7 +14,6 @@ use berth_wire::transaction::Transaction;
 use serde_json::{Value, json};
 
 use super::cluster::Cluster;
-use crate::model::Feature;
 use crate::network::{TunnelDocument, change_setting, create_overlay, publish_tunnel};
 use crate::tests::host_id;
 
@@ -32,9 +30,6 @@ impl Cluster {
     pub(super) fn with_network(groups: &[&str]) -> Self {
         let mut cluster = Self::with_hosts(&["a", "b", "c", "d"]);
         cluster.switch(Mode::Encrypted, "").unwrap();
-        for host in ["a", "b", "c", "d"] {
-            cluster.set_host_document(host, |host| host.facts.extend([Feature::Network.advertisement()]));
-        }
         cluster.link(groups);
         assert!(cluster.write(&cluster.new_overlay("red", json!({"Name": "red"})).unwrap()));
         cluster

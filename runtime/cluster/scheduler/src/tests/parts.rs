@@ -7,7 +7,7 @@ use berth_wire::transaction::{Transaction, Write};
 use super::cluster::Cluster;
 use crate::model::to_json;
 use crate::tests::host_id;
-use crate::{CompletedMove, Feature, State, StoredStatus, keys};
+use crate::{CompletedMove, State, StoredStatus, keys};
 
 fn row(number: usize) -> ContainerSummary {
     ContainerSummary {
@@ -50,12 +50,6 @@ fn status_of(numbers: std::ops::Range<usize>) -> StoredStatus {
         status.placed.insert(short_id);
     }
     status
-}
-
-fn split_cluster() -> Cluster {
-    let mut cluster = Cluster::with_hosts(&["a"]);
-    cluster.put_json(&Feature::SplitDocuments.guard_key().unwrap(), &true);
-    cluster
 }
 
 pub(super) fn apply(state: &mut State, write: &Write) {
@@ -119,7 +113,7 @@ fn each_change_of_a_status_writes_one_part_and_the_head() {
         |status| status.monitoring.moves.push(completed_move(1_000)),
         |status| _ = status.placed.remove("1"),
     ];
-    let (mut cluster, mut status) = (split_cluster(), status_of(0..100));
+    let (mut cluster, mut status) = (Cluster::with_hosts(&["a"]), status_of(0..100));
     publish(&mut cluster, &status);
     for change in changes {
         change(&mut status);
@@ -137,23 +131,19 @@ fn each_change_of_a_status_writes_one_part_and_the_head() {
 
 #[test]
 fn no_view_shows_half_a_change_of_content_or_layout() {
-    let mut cluster = split_cluster();
+    let mut cluster = Cluster::with_hosts(&["a"]);
     for numbers in [0..30, 2..32, 40..70, 0..0, 0..30] {
         publish(&mut cluster, &status_of(numbers));
     }
-    cluster.set_host_document("a", |host| host.facts.clear());
-    publish(&mut cluster, &status_of(0..30));
-    assert_eq!(
-        cluster.state.status_removal(&host_id("a")),
-        [Write::delete(keys::document_key("status", "a"))]
-    );
-    cluster.set_host_document("a", |_| {});
+
+    let mut cluster = Cluster::with_hosts(&["a"]);
+    cluster.put_json(&keys::document_key("status", "a"), &status_of(0..30));
     assert!(publish(&mut cluster, &status_of(0..30)).len() > 1);
 }
 
 #[test]
 fn status_beyond_one_request_keeps_its_volumes_at_every_step() {
-    let mut cluster = split_cluster();
+    let mut cluster = Cluster::with_hosts(&["a"]);
     for command in ["x", "y"] {
         let mut status = status_of(0..14);
         for row in &mut status.host.containers {
@@ -167,7 +157,7 @@ fn status_beyond_one_request_keeps_its_volumes_at_every_step() {
 
 #[test]
 fn interrupted_conversion_survives_a_restore_and_a_removal_leaves_no_key() {
-    let mut cluster = split_cluster();
+    let mut cluster = Cluster::with_hosts(&["a"]);
     let first = cluster.state.status_update(&host_id("a"), status_of(0..30)).unwrap();
     assert!(cluster.write(&first));
     let backups = [cluster.backup(), cluster.backup()];

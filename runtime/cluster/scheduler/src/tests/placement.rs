@@ -62,16 +62,13 @@ fn tie_goes_to_the_host_that_received_the_request() {
 #[test]
 fn each_filter_excludes_a_host_with_a_reason() {
     type CaseSetup = fn(&mut Cluster, &mut Request);
-    let cases: [(&str, CaseSetup); 11] = [
+    let cases: [(&str, CaseSetup); 10] = [
         ("answers", |cluster, _| cluster.lose_hosts(&["a"])),
         ("answers", |cluster, _| {
             cluster.put(&keys::document_key("leases", "a"), Some(LEASE_DAEMON_STOPPED))
         }),
         ("neither drained nor paused", |cluster, _| {
             cluster.set_availability("a", Availability::Pause)
-        }),
-        ("a version of berth that takes containers", |cluster, _| {
-            cluster.set_host_document("a", |host| host.takes_containers = false);
         }),
         ("architecture amd64", |cluster, request| {
             cluster.set_host_document("a", |host| {

@@ -1,4 +1,4 @@
-//! The documents of a real cluster of c8dbb102, recorded by `tests/swarm/projects/upgrade.rs`: three hosts with a
+//! The documents of a real cluster of c8dbb102: three hosts with a
 //! stack, a secret, a schedule and a moved volume.
 
 use std::collections::BTreeMap;
@@ -11,7 +11,7 @@ use crate::report::deploy::{Action, describe_change};
 use crate::services::commands::{Deploy, update_service};
 use crate::services::keys;
 use crate::services::parse::parse_spec;
-use crate::{Feature, Scheduler, State, Stored, StoredStatus};
+use crate::{Scheduler, State, Stored, StoredStatus};
 
 fn documents() -> BTreeMap<String, (u64, String)> {
     serde_json::from_str(include_str!("c8dbb102.json")).unwrap()
@@ -126,12 +126,6 @@ fn contents(state: &State) -> String {
 #[test]
 fn documents_are_split_without_a_visible_change() {
     let (before, mut state) = (load(), load());
-    for (id, host) in &before.hosts {
-        let mut host = (**host).clone();
-        host.facts.extend(Feature::ALL.map(Feature::advertisement));
-        let text = serde_json::to_string(&host).unwrap();
-        state.apply(&crate::keys::document_key("hosts", id), Some(&text), state.index + 1);
-    }
     let role = state.scheduler.clone().unwrap();
     let mut scheduler = Scheduler::new(&role.host, &role.lease);
     scheduler.set_wall_clock(state.services.reports.values().map(|report| report.time).max().unwrap());

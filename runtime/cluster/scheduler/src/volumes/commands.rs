@@ -8,8 +8,8 @@ use berth_wire::transaction::Transaction;
 use serde_json::json;
 
 use super::{MovePhase, VolumeDrain, VolumeMove, is_anonymous_volume, old_copy_name};
-use crate::causes::{InputCause, VolumeCause, asked_for};
-use crate::model::{CommandError, Feature, State, StoredHostSettings, TransactionBuilder, keys};
+use crate::causes::{InputCause, VolumeCause};
+use crate::model::{CommandError, State, StoredHostSettings, TransactionBuilder, keys};
 
 /// Drains the host with this ID, with its volumes. Repeating the command retries the moves that have failed.
 ///
@@ -24,8 +24,6 @@ pub fn drain_with_volumes(state: &State, host: &HostId) -> Result<Transaction, C
     check_drainable(state, host)?;
 
     let mut writes = TransactionBuilder::default();
-    Feature::ServicesV2.require(state, asked_for::VOLUME_MOVE, &mut writes.0)?;
-
     let key = keys::document_key("settings", host);
     let stored = state.settings.get(host);
     let mut settings = stored

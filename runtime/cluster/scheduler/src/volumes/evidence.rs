@@ -4,7 +4,7 @@ use berth_wire::data::{Evidence, is_bind};
 use berth_wire::ids::{ContainerId, CopyId, HostId};
 
 use crate::model::slot_volumes::{VolumeCopy, container_key, user_key};
-use crate::model::{CommandError, Feature, Request, State};
+use crate::model::{CommandError, Request, State};
 use crate::services::binds::foreign_holder;
 
 /// The evidence about a host's volume, for any of its users. `copy` is the ID on its disk, if it has one.
@@ -52,11 +52,6 @@ pub fn about_start(
         && let Some(new_host) = moved_to(state, host, id, request, source)
     {
         evidence.successor = Some(state.host_name(new_host).to_owned());
-    }
-
-    // Name no holder while any host is older: its scheduler does not keep the records of users up to date.
-    if !Feature::DataMap.is_everywhere(state) {
-        return Some(evidence);
     }
 
     // The holder is another host that is recorded as having the data of this task's slot, or of this container.

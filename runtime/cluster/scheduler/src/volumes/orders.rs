@@ -12,7 +12,7 @@ use super::users::users_of;
 use super::{DataCopy, MovePhase, VolumeCopy, VolumeMove, original_name};
 use crate::causes::{Cause, VolumeCause};
 use crate::model::backups::record_key;
-use crate::model::{CommandError, Feature, State, TransactionBuilder};
+use crate::model::{CommandError, State, TransactionBuilder};
 use crate::services::binds::stopped_writer_on;
 use crate::services::constraints::{bound_replica_on, pinning_volumes, task_volumes};
 use crate::services::{Desired, TaskState};
@@ -328,7 +328,6 @@ pub fn record_removal(state: &State, host: &HostId) -> Option<Transaction> {
         if !is_recorded {
             records.edit(host, &name);
         }
-        records.note_fallbacks(host, &name);
     }
     records.into_transaction(TransactionBuilder::default())
 }
@@ -371,35 +370,6 @@ pub fn abandon_on_host(state: &State, host: &HostId, names: &[&str]) -> Option<T
     write_abandonment(state, records, Some(host), names)
 }
 
-/// Checks that no host remains whose scheduler would start `replica` without the volume that it has on host `id`.
-fn check_schedulers_wait(
-    state: &State,
-    id: &HostId,
-    replica: Cause,
-    companions: &[HostId],
-) -> Result<(), CommandError> {
-    let older_hosts: Vec<_> = Feature::SlotVolumes
-        .hosts_without(state)
-        .map(|host| (HostId::new(&host.id), host.name.clone()))
-        .filter(|(other, _)| other != id)
-        .collect();
-    let is_gone_for_good = |other: &HostId| companions.contains(other) && state.is_host_lost(other);
-    let Some((_, older)) = older_hosts.iter().find(|(other, _)| !is_gone_for_good(other)) else {
-        return Ok(());
-    };
-
-    let host = state.host_name(id).to_owned();
-    let are_all_lost = older_hosts.iter().all(|(other, _)| state.is_host_lost(other));
-    let names = older_hosts.iter().map(|(_, name)| name).chain([&host]);
-    let all_lost = are_all_lost.then(|| names.cloned().collect());
-    Err(CommandError::conflict(VolumeCause::OlderScheduler {
-        replica,
-        older: older.clone(),
-        host_name: host,
-        all_lost,
-    }))
-}
-
 /// A warning for each volume of a removed service that a host takes along. Its record stays, so that a later service of
 /// that name does not start without its data.
 #[must_use]
@@ -431,24 +401,8 @@ pub fn departing_volumes(state: &State, id: &HostId, abandoned: &[&str]) -> Vec<
 /// Checks that a host may leave the cluster, giving up the `abandoned` volumes.
 ///
 /// # Errors
-/// If it lacks one of those, or has data of a service. With `force`, only if the service would not wait for that data.
+/// If it lacks one of those, or has data of a service and `force` is not set.
 pub fn check_removal(state: &State, id: &HostId, force: bool, abandoned: &[&str]) -> Result<(), CommandError> {
-    check_joint_removal(state, id, force, abandoned, &[])
-}
-
-/// Checks that removing the host `id` strands no data, as [`check_removal`] does, for a command that also removes the
-/// hosts in `companions`. `abandoned` names the volumes that the operator gives up.
-///
-/// # Errors
-///
-/// As [`check_removal`].
-pub fn check_joint_removal(
-    state: &State,
-    id: &HostId,
-    force: bool,
-    abandoned: &[&str],
-    companions: &[HostId],
-) -> Result<(), CommandError> {
     let host = state.host_name(id);
     let volumes = volumes_on(state, id);
     let is_known = |name: &str| volumes.contains(name) || state.copy_is(id, name, |copy| copy.awaits_restore());
@@ -464,25 +418,13 @@ pub fn check_joint_removal(
         return Ok(());
     }
 
-    // Not even `force` lets a replica start without data that the operator has not given up.
-    let replica = bound_replica_on(state, id);
-    let records = Records::current(state);
-    let at_risk = if abandoned.is_empty() {
-        replica.clone()
-    } else {
-        let mut kept = volumes.iter().filter(|name| !abandoned.contains(&name.as_str()));
-        kept.find_map(|name| {
-            let copy = records.get(id, name)?;
-            (copy.has_replica() && copy.has_live_user(state)).then(|| used_on(copy.describe_users(), name, host))
-        })
-    };
-    if let Some(at_risk) = at_risk {
-        check_schedulers_wait(state, id, at_risk, companions)?;
-    }
+    // Replicas wait for a removed host, so none starts without data that the operator has not given up.
     if force {
         return Ok(());
     }
 
+    let replica = bound_replica_on(state, id);
+    let records = Records::current(state);
     let has_replica_volume = |name: &String| records.get(id, name).is_some_and(VolumeCopy::has_replica);
     let can_move = (replica.is_some() || volumes.iter().any(has_replica_volume)) && !state.is_host_lost(id);
     let user = replica

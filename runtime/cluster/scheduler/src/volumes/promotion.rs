@@ -18,7 +18,7 @@ use super::{CopyStatus, DataCopy, is_volume_reported, original_name};
 use crate::causes::{InputCause, VolumeCause};
 use crate::model::backups::{BackupSuccess, Snapshot, Succession};
 use crate::model::restores::VolumeRestore;
-use crate::model::{CommandError, Feature, State, TransactionBuilder};
+use crate::model::{CommandError, State, TransactionBuilder};
 use crate::services::constraints::meets_constraints;
 
 /// For each host that has responded, the creation times of its volumes by name. That of an old copy is when it was
@@ -142,13 +142,10 @@ impl Promotion {
     /// Records the finished promotion, which has given the volume this copy ID. `now` is in Unix seconds.
     ///
     /// The promotion is stored as a restore, which is returned too. That is `None` if there is no replaced copy to
-    /// record, or a host is too old for it.
+    /// record.
     #[must_use]
     pub fn record(&self, state: &State, copy: &CopyId, now: i64) -> (Transaction, Option<VolumeRestore>) {
-        let Some((source, old)) = self
-            .predecessor(state)
-            .filter(|_| Feature::DataMap.is_everywhere(state))
-        else {
+        let Some((source, old)) = self.predecessor(state) else {
             return (self.offer(state), None);
         };
 

@@ -11,11 +11,12 @@ use berth_wire::maps::CollectMap as _;
 use berth_wire::transaction::Transaction;
 
 use super::{CopyStatus, DataCopy, MovePhase, SlotVolumes, VolumeCopy, VolumeUser};
+use crate::model::parts::Form;
 use crate::model::restores::VolumeRestore;
 use crate::model::slot_volumes::{container_key, user_key};
-use crate::model::{Container, Feature, Health, RunState, State, Stored, TransactionBuilder};
+use crate::model::{Container, Health, RunState, State, Stored, TransactionBuilder};
 use crate::services::constraints::{pinning_volumes, task_volumes};
-use crate::services::template::{expand, is_per_task, slot_in_name, volume_pattern};
+use crate::services::template::{expand, is_per_task};
 use crate::services::{Service, Task, TaskRef, TaskState};
 
 /// Once a transaction has this many of the store's 100 conditions and writes, further records wait for the next round.
@@ -65,10 +66,8 @@ impl<'a> Records<'a> {
             records.note_task(task);
         }
 
-        if Feature::DataMap.is_everywhere(state) {
-            for container in state.containers.values() {
-                records.note_container(container);
-            }
+        for container in state.containers.values() {
+            records.note_container(container);
         }
         for service in state
             .services
@@ -76,11 +75,6 @@ impl<'a> Records<'a> {
             .filter(|service| service.current.settings.is_stateless)
         {
             records.release_service(service);
-        }
-        if !Feature::SlotVolumes.is_everywhere(state) {
-            for service in state.services.live() {
-                records.note_idle_service(service);
-            }
         }
         records
     }
@@ -207,21 +201,6 @@ impl<'a> Records<'a> {
 
         if !copy.has_vanished && is_removed(state, host, name) && state.is_copy_lost(host, name) {
             self.edit(host, name).has_vanished = true;
-        }
-        self.note_fallbacks(host, name);
-    }
-
-    /// Older versions record no promotion, so a volume that appears in place of an old copy has to count as one.
-    pub(super) fn note_fallbacks(&mut self, host: &HostId, name: &str) {
-        let state = self.state;
-        if Feature::DataMap.is_everywhere(state) {
-            return;
-        }
-        for other in state.hosts.keys() {
-            let has_old_copy = state.old_copy_on(other, name).is_some();
-            if has_old_copy && self.get(host, name).is_some_and(|copy| !copy.fallbacks.contains(other)) {
-                self.edit(host, name).fallbacks.insert(other.clone());
-            }
         }
     }
 
@@ -355,33 +334,6 @@ impl<'a> Records<'a> {
         }
     }
 
-    /// Records the only copies of a service without replicas, since an older version removes a host without doing so.
-    fn note_idle_service(&mut self, service: &Service) {
-        let state = self.state;
-        let current = &service.current;
-        let is_idle = current.settings.replicas == Some(0) && !current.settings.is_stateless;
-        let Some(revision) = state.services.revision(&current.revision).filter(|_| is_idle) else {
-            return;
-        };
-
-        for volume in &revision.spec.volumes {
-            for (host, status) in &state.status {
-                let pattern = volume_pattern(volume, state, service, current, Some(host));
-                let names = status.inventory.volumes.iter();
-                for name in names.filter(|name| **name == pattern || slot_in_name(&pattern, name).is_some()) {
-                    let holders = state
-                        .hosts
-                        .keys()
-                        .filter(|other| state.reports_volume(other, name) == Some(true));
-                    let is_recorded = !self.hosts_where(name, |_, _| true).is_empty();
-                    if !is_recorded && holders.eq([host]) {
-                        self.edit(host, name).was_reported = true;
-                    }
-                }
-            }
-        }
-    }
-
     /// Takes all slots of a service off their copies.
     fn release_service(&mut self, service: &Service) {
         let state = self.state;
@@ -414,8 +366,12 @@ impl<'a> Records<'a> {
 
         // A command, which brings no conditions, has no next round. So one record's parts must not crowd out another.
         let is_round = writes.operations() > 0;
-        let is_split = self.state.splits_documents() && (is_round || changes.len() == 1);
-        if is_split && changes.is_empty() {
+        let form = if is_round || changes.len() == 1 {
+            Form::Parts
+        } else {
+            Form::Whole
+        };
+        if form == Form::Parts && changes.is_empty() {
             // Until its parts have caught up, each change of a record is written whole.
             let whole = self.hosts.iter().find(|(host, _)| layout.is_whole(host));
             changes.extend(whole.map(|(host, record)| (host, Some(&**record))));
@@ -430,7 +386,7 @@ impl<'a> Records<'a> {
                 break;
             }
             let divided = new.cloned().map(SlotVolumes::divide);
-            layout.write(host, divided.as_ref(), is_split, &mut writes);
+            layout.write_as(form, host, divided.as_ref(), &mut writes);
         }
         writes.build_unless_empty()
     }
@@ -462,7 +418,7 @@ impl<'a> Records<'a> {
 impl VolumeCopy {
     /// Whether a volume of this name on `other` counts as this copy, once `host` has lost it.
     pub(super) fn would_follow(&self, state: &State, host: &HostId, name: &str, other: &HostId) -> bool {
-        // A restore, or a scheduler of an older version, leaves no other trace of a move than the old copy and tasks.
+        // A restore leaves no other trace of a move than the old copy and tasks.
         self.fallbacks.contains(other)
             || state.old_copy_on(host, name).is_some()
             || self.heir(state, host) == Some(other)

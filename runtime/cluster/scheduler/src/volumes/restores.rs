@@ -22,10 +22,10 @@ use berth_wire::transaction::Transaction;
 
 use super::commands::volume_moving_error;
 use super::{CopyStatus, VolumeMove, is_anonymous_volume, old_copy_name, original_name};
-use crate::causes::{InputCause, RestoreCause, asked_for};
+use crate::causes::{InputCause, RestoreCause};
 use crate::containers::group::groups_on;
 pub use crate::model::restores::*;
-use crate::model::{CommandError, Feature, Image, State, Stored, TransactionBuilder, keys};
+use crate::model::{CommandError, Image, State, Stored, TransactionBuilder, keys};
 
 /// Beyond this many, a new restore deletes the oldest finished one. Then only the snapshots say what that superseded.
 const MAX_KEPT_RESTORES: usize = 1_000;
@@ -73,7 +73,6 @@ pub fn start_restore(state: &State, planned: &VolumeRestore) -> Result<Transacti
     check_restore(state, planned)?;
 
     let mut writes = TransactionBuilder::default();
-    Feature::Backups.require(state, asked_for::VOLUME_RESTORE, &mut writes.0)?;
     if state.restores.all.len() >= MAX_KEPT_RESTORES {
         let is_awaited = |host: &HostId| state.hosts.contains_key(host);
         let restores = state.restores.all.values();

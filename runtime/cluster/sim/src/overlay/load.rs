@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::rc::Rc;
 
 use berth_scheduler::network::{Balancer, BalancerTask, change_setting, claim, create_overlay, remove_overlay};
-use berth_scheduler::{Feature, State, keys, writes_after_restore};
+use berth_scheduler::{State, keys, writes_after_restore};
 use berth_wire::docker::NetworkCreate;
 use berth_wire::ids::ContainerId;
 use berth_wire::network::{ClaimRequest, IngressPort, Mode, NetworkSetting, Transport};
@@ -44,10 +44,6 @@ impl World {
         self.keyspace.apply(transaction_command(&create.expect("an overlay")));
         let blocked_percent = [0, 0, 30, 100][self.rng.usize(..4)];
         for host in 0..self.hosts.len() {
-            self.hosts[host]
-                .document
-                .facts
-                .extend([Feature::Network.advertisement()]);
             for other in 0..host {
                 if self.percent_chance(blocked_percent) {
                     self.underlay.blocked.insert((other, host));

@@ -5,7 +5,7 @@ use std::fmt::Display;
 use std::rc::Rc;
 
 use berth_scheduler::services::restore::SavedServices;
-use berth_scheduler::{Agent, FORMER_IDS_ATTRIBUTE, Feature, keys};
+use berth_scheduler::{Agent, FORMER_IDS_ATTRIBUTE, keys};
 use berth_wire::cluster::{Availability, HostDocument};
 use berth_wire::ids::HostId;
 use berth_wire::transaction::Write;
@@ -159,17 +159,6 @@ impl World {
     }
 
     pub(super) fn host_document(&mut self, number: usize, former_id: Option<HostId>) -> HostDocument {
-        let features = match self.workload {
-            Workload::Data => &Feature::ALL[..],
-            Workload::Updates | Workload::Jobs | Workload::Rebalance | Workload::Volumes | Workload::Backups => &[
-                Feature::Handover,
-                Feature::Services,
-                Feature::ServicesV2,
-                Feature::SplitDocuments,
-                Feature::Backups,
-            ],
-        };
-        let attributes = features.iter().map(|feature| feature.advertisement());
         HostDocument {
             id: self.hosts[number].id.to_string(),
             name: self.hosts[number].machine.name.clone(),
@@ -177,8 +166,9 @@ impl World {
             memory: self.rng.u64(2..=4) * GIB,
             is_member: number < 3 || self.workload == Workload::Data,
             labels: [("disk".to_owned(), ["ssd", "hdd"][number % 2].to_owned())].into(),
-            facts: attributes
-                .chain(former_id.map(|id| (FORMER_IDS_ATTRIBUTE.to_owned(), id.to_string())))
+            facts: former_id
+                .map(|id| (FORMER_IDS_ATTRIBUTE.to_owned(), id.to_string()))
+                .into_iter()
                 .collect(),
             takes_containers: true,
             ..HostDocument::default()

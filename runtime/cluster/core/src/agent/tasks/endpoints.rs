@@ -8,7 +8,7 @@ use berth_scheduler::State;
 use berth_scheduler::services::agent::LocalTasks;
 use berth_scheduler::services::own_endpoints::{EXPIRY_INTERVAL, OwnEndpoints};
 use berth_wire::ids::TaskId;
-use berth_wire::network::{MeshPort, SharedMap};
+use berth_wire::network::SharedMap;
 use tokio::sync::{Mutex, watch};
 use tokio::time::sleep;
 
@@ -71,19 +71,6 @@ impl AgentState {
     pub(crate) fn current_view(&self) -> Option<Arc<View>> {
         let view = self.store.snapshot();
         (view.is_synced && !self.store.lag.is_behind() && self.fencing.rules_out_failover(&view)).then_some(view)
-    }
-}
-
-/// Call this before a task restarts in place. See [`OwnEndpoints::hold_served_address`].
-pub(super) fn hold_served_address(agent: &AgentState, id: &TaskId, mesh: &[MeshPort]) {
-    let (saved, local) = (agent.tasks.services.snapshot(), agent.tasks.records.lock());
-    if let Some(task) = local.get(id)
-        && let Some(service) = saved.get(&task.record.service)
-    {
-        agent.tasks.endpoints.current.send_if_modified(|own| {
-            own.hold_served_address(&task.record, service, mesh);
-            false
-        });
     }
 }
 

@@ -10,7 +10,7 @@ use berth_wire::docker::ContainerSummary;
 use berth_wire::ids::{ContainerId, ShortContainerId};
 use berth_wire::maps::CollectMap as _;
 
-use super::size::{MAX_SPLIT_BYTES, MAX_WHOLE_BYTES, trim_details, trim_row, trim_status};
+use super::size::{MAX_SPLIT_BYTES, trim_details, trim_row, trim_status};
 use crate::agent::AgentState;
 use crate::agent::documents::{MAX_INVENTORY_ITEMS, OVERLAY_DRIVER, is_anonymous_volume, is_user_network};
 use crate::agent::events::PendingChanges;
@@ -33,8 +33,6 @@ struct Row {
 
 #[derive(Debug, Default)]
 pub(super) struct Listing {
-    /// Whether the status is written in parts. Then every host can complete an abridged row.
-    pub(super) is_split: bool,
     rows: BTreeMap<ContainerId, Row>,
     crashed: Vec<ContainerId>,
     crash_loops: Vec<CrashLoop>,
@@ -127,13 +125,11 @@ impl Listing {
         let after = agent.store.snapshot();
 
         for mut summary in listed {
-            // With a status in several keys, a task's row omits what every host can complete from the task in the
-            // store.
-            if self.is_split {
-                let was_known = before.services.tasks.contains_key(summary.id.as_str());
-                let view = if was_known { &before } else { &after };
-                view.abridge_row(&mut summary);
-            }
+            // A task's row omits what every host can complete from the task in the store.
+            let was_known = before.services.tasks.contains_key(summary.id.as_str());
+            let view = if was_known { &before } else { &after };
+            view.abridge_row(&mut summary);
+
             let bytes = trim_row(&mut summary);
             let id = ContainerId::new(&summary.id);
             let row = Row {
@@ -171,9 +167,7 @@ impl Listing {
         status.host.containers = containers;
         status.host.inventory = self.inventory.clone();
 
-        if !self.is_split {
-            trim_status(&mut status, MAX_WHOLE_BYTES);
-        } else if self.rows.values().map(|row| row.bytes).sum::<usize>() > MAX_SPLIT_BYTES {
+        if self.rows.values().map(|row| row.bytes).sum::<usize>() > MAX_SPLIT_BYTES {
             trim_status(&mut status, MAX_SPLIT_BYTES);
         }
         status

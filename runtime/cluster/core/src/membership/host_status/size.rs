@@ -9,9 +9,7 @@ use berth_wire::cluster::Inventory;
 use berth_wire::docker::ContainerSummary;
 use serde::Serialize;
 
-/// A status in one key must fit the store's limit of 1.5 MB for a request. A larger one is trimmed.
-pub(super) const MAX_WHOLE_BYTES: usize = 1_400_000;
-/// Every host keeps every status in memory, so one in parts is trimmed too. This fits about 3,000 tasks.
+/// Every host keeps every status in memory, so a larger one is trimmed. This fits about 3,000 tasks.
 pub(super) const MAX_SPLIT_BYTES: usize = 3_000_000;
 /// A row must fit into one transaction beside the whole status. A larger one is trimmed.
 const MAX_ROW_BYTES: usize = 200_000;
@@ -130,6 +128,8 @@ pub(super) fn trim_status(status: &mut StoredStatus, limit: usize) {
 mod tests {
     use super::*;
 
+    const LIMIT: usize = 1_400_000;
+
     fn trimmed(count: usize, label: &str) -> StoredStatus {
         let container = |number: usize| ContainerSummary {
             id: format!("{number:064}"),
@@ -143,8 +143,8 @@ mod tests {
         };
         let mut status = StoredStatus::default();
         status.host.containers = (0..count).map(container).collect();
-        trim_status(&mut status, MAX_WHOLE_BYTES);
-        assert!(encoded_len(&status) <= MAX_WHOLE_BYTES, "{count}");
+        trim_status(&mut status, LIMIT);
+        assert!(encoded_len(&status) <= LIMIT, "{count}");
         status
     }
 

@@ -1,4 +1,4 @@
-//! Which layout the cluster writes, and how the [`State`] gets its documents from either.
+//! How the [`State`] gets its divisible documents, whole or from their parts.
 
 use std::sync::Arc;
 
@@ -8,7 +8,7 @@ use berth_wire::transaction::{Transaction, Write};
 use super::{Divisible, Documents, KeyChange};
 use crate::model::network::Balancer;
 use crate::model::slot_volumes::SlotVolumes;
-use crate::model::{DocumentError, Feature, State, StoredStatus, TransactionBuilder, insert_or_remove, keys};
+use crate::model::{DocumentError, State, StoredStatus, TransactionBuilder, insert_or_remove, keys};
 
 /// The keys behind the divisible documents. Only their writers need them.
 #[derive(Debug, Clone, Default)]
@@ -16,39 +16,16 @@ pub(crate) struct Layout {
     status: Documents<StoredStatus>,
     pub(crate) balancers: Documents<Balancer>,
     pub(crate) slot_volumes: Documents<SlotVolumes>,
-    /// Whether a host cannot read parts. It may have been downgraded before it saw the guard.
-    has_older_host: bool,
-}
-
-/// Writes the guard once every host can read parts. A cluster without services stays open to older versions.
-pub(crate) fn start_splitting(state: &State, begin: impl FnOnce() -> TransactionBuilder) -> Option<Transaction> {
-    if Feature::SplitDocuments.is_used(state) || state.layout.has_older_host {
-        return None;
-    }
-    state.services.live().next()?;
-    let mut transaction = begin().build();
-    Feature::SplitDocuments
-        .require(state, "the layout", &mut transaction)
-        .ok()?;
-    Some(transaction)
 }
 
 impl State {
-    /// Whether documents are written in parts.
-    #[must_use]
-    pub fn splits_documents(&self) -> bool {
-        Feature::SplitDocuments.is_used(self) && !self.layout.has_older_host
-    }
-
     /// The next transaction that brings a host's status closer to `wanted`; `None` once the store has it.
     #[must_use]
     pub fn status_update(&self, host: &HostId, wanted: StoredStatus) -> Option<Transaction> {
         let mut writes = TransactionBuilder::default();
         let wanted = wanted.divide();
         writes.if_exists(keys::document_key("hosts", host));
-        self.layout
-            .status
-            .write(host, Some(&wanted), self.splits_documents(), &mut writes);
+        self.layout.status.write(host, Some(&wanted), &mut writes);
         writes.build_unless_empty()
     }
 
@@ -58,11 +35,6 @@ impl State {
         let mut writes = TransactionBuilder::default();
         self.layout.status.delete(host, &mut writes);
         writes.build().writes
-    }
-
-    pub(crate) fn note_host_versions(&mut self) {
-        let has_older_host = Feature::SplitDocuments.hosts_without(self).next().is_some();
-        self.layout.has_older_host = has_older_host;
     }
 
     /// Applies a change of `KIND/ID` or below `parts`. Returns whether it can affect scheduling or the network.

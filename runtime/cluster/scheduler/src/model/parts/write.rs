@@ -16,6 +16,15 @@ const MAX_PARTS_BYTES: usize = 200_000;
 /// visible steps, with the removals last.
 const MAX_WHOLE_BYTES: usize = 1_200_000;
 
+/// How a document is written.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Form {
+    /// As a directory of parts, which may take several transactions.
+    Parts,
+    /// As one key, which leaves the rest of the transaction to other documents.
+    Whole,
+}
+
 /// The size of a JSON text as a string within a transaction.
 fn escaped_len(text: &str) -> usize {
     text.len() + text.bytes().filter(|byte| matches!(byte, b'"' | b'\\')).count()
@@ -30,14 +39,18 @@ fn changed_text<V: PartialEq + Serialize>(name: &str, stored: Option<&Stored<Ent
 }
 
 impl<T: Divisible> Documents<T> {
-    /// Adds the next step towards `wanted` to `writes`, or nothing once the store has it in the right layout: a
-    /// directory of parts if `is_split`, and otherwise one key. A `wanted` of `None` deletes the document. Up to
-    /// [`MAX_WHOLE_BYTES`], readers see `wanted` after the first step.
-    pub(crate) fn write(
+    /// Adds the next step towards `wanted` to `writes`, or nothing once the store has it in parts. A `wanted` of `None`
+    /// deletes the document. Up to [`MAX_WHOLE_BYTES`], readers see `wanted` after the first step.
+    pub(crate) fn write(&self, id: &T::Id, wanted: Option<&Divided<T>>, writes: &mut TransactionBuilder) {
+        self.write_as(Form::Parts, id, wanted, writes);
+    }
+
+    /// Like [`Self::write`], with a choice of the form.
+    pub(crate) fn write_as(
         &self,
+        form: Form,
         id: &T::Id,
         wanted: Option<&Divided<T>>,
-        is_split: bool,
         writes: &mut TransactionBuilder,
     ) {
         let stored = self.0.get(id.as_ref()).cloned().unwrap_or_default();
@@ -45,7 +58,7 @@ impl<T: Divisible> Documents<T> {
         let writes_before = writes.0.writes.len();
         match wanted {
             None => self.delete(id, writes),
-            Some(wanted) if is_split => stored.write_parts(id, wanted, writes),
+            Some(wanted) if form == Form::Parts => stored.write_parts(id, wanted, writes),
             Some(wanted) => {
                 let whole = join(&wanted.fields, wanted.parts.values().cloned());
                 let text = changed_text("", stored.whole.as_ref(), &whole);

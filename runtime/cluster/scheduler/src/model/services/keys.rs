@@ -23,13 +23,12 @@
 use berth_wire::cluster::DIRECTORY;
 use berth_wire::ids::{ServiceId, TaskId};
 
-use crate::model::Feature;
 use crate::model::keys::document_key;
 
 /// The key that changes with every service, secret and config. It exists from the first one on.
 #[must_use]
 pub fn guard() -> String {
-    Feature::Services.guard_key().unwrap_or_default()
+    format!("{DIRECTORY}/service-guard")
 }
 
 /// The key of a service.

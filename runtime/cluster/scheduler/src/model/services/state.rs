@@ -47,6 +47,8 @@ pub struct ServiceState {
     pub order: OrdMap<String, Stored<OrderRecord>>,
     /// The passwords that wait for the next service with their route, oldest first.
     pub vacated_routes: Option<Stored<Vec<VacatedRoute>>>,
+    /// Each change of a service, secret or config compares and rewrites it. `None` until the first.
+    pub lock: Option<Stored<bool>>,
     /// Only [`State::apply`] keeps it current.
     pub(crate) index: ServiceIndex,
 }
@@ -181,6 +183,7 @@ impl ServiceState {
             }
             ("order", "") => insert_or_remove(&mut self.order, id.to_owned(), parse_document(value, index)?),
             ("vacated-routes", "") => self.vacated_routes = parse_document(value, index)?,
+            ("service-guard", "") => self.lock = parse_document(value, index)?,
             ("secrets", "") => insert_or_remove(&mut self.secrets, id.to_owned(), parse_document(value, index)?),
             ("secret-data", "") => {
                 insert_or_remove(&mut self.secret_data, id.to_owned(), parse_document(value, index)?)
@@ -332,7 +335,7 @@ impl ServiceState {
     }
 }
 
-/// The version that wrote a revision may know fewer kinds of local volumes.
+/// Which of a revision's volumes are local follows from its mounts, whatever is stored.
 fn parse_revision(value: Option<&str>, index: u64) -> Result<Option<Stored<Revision>>, DocumentError> {
     let Some(mut revision) = parse_document::<Revision>(value, index)? else {
         return Ok(None);

@@ -13,16 +13,9 @@ use berth_wire::message::Message;
 use crate::causes::requirements::Requirement;
 use crate::causes::tasks::ExplainedConstraint;
 use crate::causes::{Cause, TaskCause};
-use crate::model::{Feature, former_ids};
+use crate::model::former_ids;
 use crate::placement::{Candidates, Demand, HostUsage, ResourceLedger, TaskResources};
 use crate::services::{Revision, Service, Task, TaskRef};
-
-fn require_task_agent(candidates: &mut Candidates<'_, '_>) {
-    candidates.require_ready();
-    candidates.require(Requirement::RunsServices, |usage| {
-        Feature::Services.is_supported_by(usage.host)
-    });
-}
 
 /// Why the filters have left no host.
 fn rejection(candidates: Candidates<'_, '_>) -> Cause {
@@ -62,7 +55,7 @@ pub(crate) fn hosts_for_all<'a>(ledger: &ResourceLedger<'a>, tasks: &[TaskRef<'a
     let total_demand = Demand::of(queries.map(|query| &query.revision.spec.reserved));
 
     let mut candidates = Candidates::new(&ledger.accounts);
-    require_task_agent(&mut candidates);
+    candidates.require_ready();
     candidates.require_active();
     for (id, slots) in &mut queries_by_service {
         let services = &ledger.state.services;
@@ -167,7 +160,7 @@ impl<'q, 'a> TaskQuery<'q, 'a> {
         // A diagnosis that has set the volumes aside continues as for a task without them.
         let ignores_volumes = candidates.has_obstacles();
         self.exclude_old_copies(candidates);
-        require_task_agent(candidates);
+        candidates.require_ready();
 
         // A task that is tied to a host runs there even if that host is drained or paused.
         let is_tied_to_host = || task.home.is_some() || self.follows_shared_volume();
@@ -185,7 +178,7 @@ impl<'q, 'a> TaskQuery<'q, 'a> {
     /// The hosts that fit a replacement of a replica that no volume binds.
     pub(crate) fn hosts_for_replacement(&self) -> Vec<&'q HostUsage<'a>> {
         let mut candidates = Candidates::new(&self.ledger.accounts);
-        require_task_agent(&mut candidates);
+        candidates.require_ready();
         candidates.require_active();
         self.exclude_old_copies(&mut candidates);
         self.filter_by_constraints(&mut candidates);

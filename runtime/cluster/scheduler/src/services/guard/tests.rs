@@ -7,8 +7,7 @@ use berth_wire::ids::ServiceId;
 use berth_wire::transaction::{Condition, Transaction, Write};
 use serde::Serialize;
 
-use super::{check_supported, finish};
-use crate::CommandError;
+use super::finish;
 use crate::model::{State, TransactionBuilder, to_json};
 use crate::services::{FileMount, Revision, Service};
 
@@ -38,7 +37,7 @@ impl Store {
         self.apply(&format!("{DIRECTORY}/{name}"), None);
     }
 
-    /// Adds a host without attributes, with the lease `1`.
+    /// Adds a host with the lease `1`.
     pub(crate) fn add_host(&mut self, name: &str) {
         let host = HostDocument {
             id: name.to_owned(),
@@ -91,26 +90,11 @@ impl Store {
 }
 
 #[test]
-fn old_host_blocks_the_first_write_even_if_it_joins_meanwhile() {
-    let mut store = Store::default();
-    let first = finish(&store.state, &mut TransactionBuilder::default());
-    store.add_host("b");
-    store.add_host("a");
-    assert!(!store.write(&first));
-    let error = check_supported(&store.state).unwrap_err();
-    assert!(
-        matches!(error, CommandError::Conflict(_)) && error.to_string().ends_with("a, b"),
-        "{error:?}"
-    );
-}
-
-#[test]
-fn later_writes_conflict_only_with_each_other() {
+fn writes_conflict_only_with_each_other() {
     let mut store = Store::default();
     store.put("service-guard", &true);
     let later = finish(&store.state, &mut TransactionBuilder::default());
     store.add_host("a");
-    assert_eq!(check_supported(&store.state), Ok(()));
     assert!(store.write(&later));
     assert!(!store.write(&later));
 }

@@ -41,7 +41,6 @@ fn deploy(spec: &Value) -> Deploy {
 /// The service `web`, with the routes `a.example` and `b.example/api`.
 fn cluster_with_web() -> State {
     let mut state = cluster();
-    put(&mut state, &Feature::Https.guard_key().unwrap(), &json!(true));
     let web = deploy(&routed("web", "a.example,b.example/api"));
     commit(&mut state, |state| create_service(state, &ServiceId::new("web"), &web));
     state
@@ -110,23 +109,6 @@ fn of_two_claims_to_one_route_only_the_first_commits() {
         |name: &str| create_service(&store.state, &ServiceId::new(name), &deploy(&routed(name, "a.example"))).unwrap();
     let (first, second) = (claim("one"), claim("two"));
     assert!(store.write(&first) && !store.write(&second));
-}
-
-#[test]
-fn an_older_host_blocks_the_first_route() {
-    let error = create_service(&cluster(), &ServiceId::new("web"), &deploy(&routed("web", "a.example"))).unwrap_err();
-    assert!(
-        error.to_string().starts_with("berth.https needs a newer berth"),
-        "{error:?}"
-    );
-
-    let labels = json!({ HTTPS_LABEL: "c.example", "berth.https.users": "key" });
-    let staging = deploy(&with(routed("staging", ""), "Labels", labels));
-    let error = create_service(&cluster_with_web(), &ServiceId::new("staging"), &staging).unwrap_err();
-    assert!(
-        error.to_string().starts_with("berth.https.users needs a newer berth"),
-        "{error:?}"
-    );
 }
 
 #[test]
@@ -429,9 +411,6 @@ fn with_users(name: &str, users: &str) -> Deploy {
 
 fn cluster_with_passwords() -> State {
     let mut state = cluster();
-    for feature in [Feature::Https, Feature::Teams] {
-        put(&mut state, &feature.guard_key().unwrap(), &json!(true));
-    }
     for name in ["team", "other"] {
         add_secret(&mut state, name);
     }

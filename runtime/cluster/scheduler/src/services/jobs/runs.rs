@@ -6,7 +6,7 @@ use berth_wire::transaction::Transaction;
 
 use super::{MAX_AWAITED_RETRIES, cron_of};
 use crate::causes::jobs::JobCause;
-use crate::model::{CommandError, Feature, State, Stored, TransactionBuilder};
+use crate::model::{CommandError, State, Stored, TransactionBuilder};
 use crate::services::constraints::restart::has_given_up;
 use crate::services::constraints::{SlotId, sort_by_slot};
 use crate::services::{Service, ServiceStatus, TaskRef, TaskState, keys};
@@ -71,10 +71,7 @@ pub fn run_now(state: &State, reference: &str, now: i64) -> Result<(u64, Transac
         return Err(CommandError::conflict(JobCause::UnderWay { name }));
     }
 
-    // An older scheduler could give its next run the same iteration, and so drop it.
     let mut writes = TransactionBuilder::default();
-    Feature::Teams.require(state, "running a scheduled job now", &mut writes.0)?;
-
     let iteration = status.begin_run(unix_minute(now));
     writes
         .if_key_unchanged(keys::service(&service.id), Some(service))

@@ -28,7 +28,7 @@ fn store_with_web() -> (Store, Service) {
 fn start(store: &mut Store, line: &str) -> (Ticket, Claim) {
     let mut words = line.split(' ');
     let command = serde_json::from_value(json!(words.next())).unwrap();
-    let (transaction, ticket) = take_number(&store.state, "shop", command, 0).unwrap();
+    let (transaction, ticket) = take_number(&store.state, "shop", command, 0).unwrap().unwrap();
     assert!(store.write(&transaction));
 
     let services = words.map(str::to_owned).collect();
@@ -189,7 +189,7 @@ fn a_name_means_the_later_image_unless_both_were_built_alike_side_by_side() {
 #[test]
 fn the_record_expires_only_without_services_and_numbers_still_grow() {
     let (mut store, web) = store_with_web();
-    let (transaction, _) = take_number(&store.state, "shop", Command::Up, 0).unwrap();
+    let (transaction, _) = take_number(&store.state, "shop", Command::Up, 0).unwrap().unwrap();
     assert_eq!(record_ttl(&transaction), None);
 
     let down = start(&mut store, "down");
@@ -207,16 +207,22 @@ fn the_record_expires_only_without_services_and_numbers_still_grow() {
     assert_eq!(record_ttl(&creation.unwrap()), None);
 
     store.delete("order/shop");
-    assert!(take_number(&store.state, "shop", Command::Down, 0).is_none());
+    assert!(take_number(&store.state, "shop", Command::Down, 0).unwrap().is_none());
     assert!(start(&mut store, "up").0.number > up.0.number);
 }
 
 #[test]
-fn there_are_no_numbers_while_a_host_is_too_old() {
+fn only_a_deploy_waits_for_the_upgrade_of_all_hosts() {
     let (mut store, _) = store_with_web();
-    assert!(take_number(&store.state, "a/b", Command::Up, 0).is_none());
-    store.add_host("old");
-    assert!(take_number(&store.state, "shop", Command::Up, 0).is_none());
+    store.put("hosts/old", &json!({ "name": "old", "version": "0.4.0" }));
+
+    let is_numbered = |command| take_number(&store.state, "shop", command, 0).is_ok_and(|taken| taken.is_some());
+
+    assert_eq!(
+        [Command::Up, Command::Rollback, Command::Down].map(is_numbered),
+        [false, true, true]
+    );
+    assert_eq!(take_number(&store.state, "a/b", Command::Up, 0), Ok(None));
 }
 
 #[test]

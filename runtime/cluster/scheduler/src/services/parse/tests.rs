@@ -8,8 +8,8 @@ use serde_json::{Value, json};
 use super::json::{items, text};
 use super::{ParsedSpec, parse_spec};
 use crate::CommandError;
+use crate::model::State;
 use crate::model::keys::document_key;
-use crate::model::{Feature, State};
 use crate::report::docker::service_document;
 use crate::services::{Deployment, Desired, Revision, Secret, SecretKind, Service, Task, keys};
 
@@ -21,7 +21,7 @@ pub(crate) fn put(state: &mut State, key: &str, document: &Value) {
 pub(crate) fn cluster() -> State {
     let mut state = State::default();
     for (id, name) in [("id-a", "a"), ("id-b", "b")] {
-        let facts = json!({ "architecture": "amd64", Feature::Services.attribute(): "1", Feature::ServicesV2.attribute(): "1" });
+        let facts = json!({ "architecture": "amd64" });
         let host = json!({ "id": id, "name": name, "takes_containers": true, "facts": facts });
         put(&mut state, &document_key("hosts", id), &host);
         put(&mut state, &document_key("leases", id), &json!(1));

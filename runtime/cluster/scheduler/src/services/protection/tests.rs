@@ -94,15 +94,9 @@ fn a_volume_is_protected_by_its_label_or_its_user() {
 }
 
 #[test]
-fn protecting_needs_a_valid_name_and_upgraded_hosts() {
-    let mut store = Store::default();
+fn protecting_needs_a_valid_name() {
+    let store = Store::default();
     for name in ["", "_hidden", "a/b", "..", &"a".repeat(MAX_NAME_BYTES + 1)] {
         assert!(matches!(protect(&store.state, name), Err(CommandError::Invalid(_))));
     }
-
-    store.add_host("old");
-    assert_eq!(
-        protect(&store.state, "shop").unwrap_err().to_string(),
-        "protecting a project needs a newer berth on every host: upgrade or remove old"
-    );
 }

@@ -12,7 +12,7 @@ use berth_wire::maps::CollectMap as _;
 
 use super::{Stack, is_unproven};
 use crate::causes::{EarlierStorage, ReleaseCause};
-use crate::model::{Feature, State};
+use crate::model::State;
 use crate::services::binds::{binds_of, check_return, current_record};
 use crate::services::constraints::allows_host;
 use crate::services::writers::written_sources;
@@ -47,10 +47,6 @@ pub fn paths_to_survey(state: &State, name: &str, number: u64) -> PathQueries {
 /// The written paths that the return to this release would leave, if their record can show that nothing was written.
 #[must_use]
 pub fn trees_to_survey(state: &State, name: &str, number: u64) -> BTreeMap<String, TreeQuery> {
-    if !Feature::DataMap.is_everywhere(state) {
-        return BTreeMap::new();
-    }
-
     let stack = Stack::read(state, name);
     let mut kept_paths = BTreeSet::new();
     if let Some(release) = stack.history.get(number) {

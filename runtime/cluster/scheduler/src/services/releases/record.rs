@@ -53,7 +53,6 @@ enum DeployedJobs {
 /// # Errors
 /// If the name is invalid, or the target of a rollback is unknown.
 pub fn begin(state: &State, name: &str, request: &Beginning, now: i64) -> Result<Step, CommandError> {
-    guard::check_supported(state)?;
     // A stack's name is valid if it can be the prefix of a service's.
     if !is_service_name(&format!("{name}_a")) {
         return Err(CommandError::invalid(format!("{name:?} is not the name of a stack")));

@@ -597,7 +597,7 @@ fn a_release_lists_its_changes_although_a_failed_one_has_seen_them() {
 }
 
 #[test]
-fn releases_end_with_a_stack_that_an_older_host_has_removed() {
+fn releases_that_outlast_their_stack_do_not_count() {
     let mut shop = Shop::with(&["v1", "v2"]);
     shop.0
         .apply(&keys::service(&ServiceId::new("shop_web")), None, shop.0.index + 1);
@@ -698,9 +698,6 @@ fn a_service_with_ports_is_no_script_even_if_it_has_finished() {
 #[test]
 fn a_route_keeps_its_password_through_a_rollback_and_a_rename() {
     let mut shop = Shop::with(&[]);
-    for feature in [crate::model::Feature::Https, crate::model::Feature::Teams] {
-        put(&mut shop.0, &feature.guard_key().unwrap(), &json!(true));
-    }
     crate::services::https::tests::add_secret(&mut shop.0, "team");
     let deploy = |shop: &mut Shop, name: &str, image: &str, users: &str| {
         let labels = json!({

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 
 use super::tunnel_of;
 use crate::keys::{self, document_key};
-use crate::model::{Feature, State};
+use crate::model::State;
 use crate::network::{AddressTables, Attachments, affects_claims, reconcile_claims};
 use crate::services::{Desired, Revision, Service, Task, TaskReport, TaskState};
 use crate::tests::cluster::Cluster;
@@ -63,10 +63,6 @@ impl Documents {
             0 => {
                 let mut document = (*self.first.hosts[host]).clone();
                 document.name = format!("{host}{}", self.random.below(2));
-                document.facts.extend([Feature::SlotVolumes.advertisement()]);
-                if self.random.below(6) == 0 {
-                    document.facts.remove(Feature::SlotVolumes.attribute());
-                }
                 (document_key("hosts", host), json!(document))
             }
             1 => {

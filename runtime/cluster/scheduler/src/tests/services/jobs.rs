@@ -3,12 +3,12 @@
 use berth_wire::jobs::{RunState as Run, ScheduleStatus};
 
 use super::*;
+use crate::Scheduler;
 use crate::report::stacks::summaries;
 use crate::services::Job;
 use crate::services::jobs::runs::run_now;
 use crate::services::jobs::{JobProgress, job_progress};
 use crate::services::stopping::set_stopped;
-use crate::{Feature, Scheduler};
 
 const MINUTE_MS: u64 = 60_000;
 const DAY_MS: u64 = 24 * 60 * MINUTE_MS;
@@ -28,12 +28,9 @@ fn job(replicas: Option<u64>, max_concurrent: u64, cron: Option<&str>) -> Web {
     Web::create(|spec| (spec.settings.replicas, spec.settings.job) = (replicas, Some(job)))
 }
 
-/// A job with one slot, deployed at `now` on hosts that have zones and time limits.
-fn modern_job(now: u64, cron: Option<&str>, timeout_ms: Option<u64>) -> Web {
+/// A job with one slot, deployed at `now`.
+fn timed_job(now: u64, cron: Option<&str>, timeout_ms: Option<u64>) -> Web {
     let mut cluster = Cluster::with_hosts(&HOSTS);
-    for host in HOSTS {
-        cluster.set_host_document(host, |document| document.facts.extend([Feature::Teams.advertisement()]));
-    }
     cluster.now = cluster.now.max(now);
 
     let job = Job {
@@ -159,7 +156,7 @@ fn nightly_job_runs_once_when_the_clocks_change() {
             "last run 2024-10-27 02:30 CEST succeeded after 0s; next run 2024-10-28 02:30 CET",
         ),
     ] {
-        let mut web = modern_job(night, Some(NIGHTLY), None);
+        let mut web = timed_job(night, Some(NIGHTLY), None);
         for _ in 0..3 * 60 {
             web.wait(MINUTE_MS);
             web.exit(1, "v1", 0);
@@ -174,7 +171,7 @@ fn failover_at_the_scheduled_minute_neither_drops_nor_repeats_the_run() {
     let due = AUTUMN_MS + 30 * MINUTE_MS;
     // The old scheduler gets this far, and its next writes arrive late. The new one's clock may be behind.
     for (rounds, lag_ms) in (0..6).flat_map(|rounds| [(rounds, 0), (rounds, 20_000)]) {
-        let mut web = modern_job(AUTUMN_MS, Some(NIGHTLY), None);
+        let mut web = timed_job(AUTUMN_MS, Some(NIGHTLY), None);
         web.cluster.now = due;
         web.cluster.scheduler.set_wall_clock(web.wall_clock());
         for _ in 0..rounds {
@@ -197,7 +194,7 @@ fn failover_at_the_scheduled_minute_neither_drops_nor_repeats_the_run() {
 
 #[test]
 fn run_by_hand_neither_overlaps_nor_replaces_a_scheduled_one() {
-    let mut web = modern_job(0, Some("* * * * *"), None);
+    let mut web = timed_job(0, Some("* * * * *"), None);
     assert_eq!(schedule(&web).summary, "no run yet; next run 1970-01-01 00:01 UTC");
     for _ in 0..3 {
         run_by_hand(&mut web).unwrap();
@@ -228,7 +225,7 @@ fn run_by_hand_neither_overlaps_nor_replaces_a_scheduled_one() {
 
 #[test]
 fn time_limit_fails_a_run_without_a_retry() {
-    let mut web = modern_job(0, Some("@hourly"), Some(90_000));
+    let mut web = timed_job(0, Some("@hourly"), Some(90_000));
     web.wait(60 * MINUTE_MS);
     web.wait(89_999);
     assert_eq!(last_run(&web), Run::Running);
@@ -239,27 +236,9 @@ fn time_limit_fails_a_run_without_a_retry() {
     web.wait(60 * MINUTE_MS);
     assert_eq!(last_run(&web), Run::Running);
 
-    let mut once = modern_job(0, None, Some(90_000));
+    let mut once = timed_job(0, None, Some(90_000));
     once.wait(90_000);
     assert!(once.status().failure.ends_with("failed: timed out after 1m30s"));
-}
-
-#[test]
-fn what_an_older_host_would_get_wrong_needs_all_hosts() {
-    let mut web = job(Some(1), 1, Some("0 0 * * *"));
-    assert!(run_by_hand(&mut web).unwrap_err().contains("needs a newer berth"));
-    for (cron, timeout_ms) in [("@daily", None), (NIGHTLY, None), ("0 0 * * *", Some(1))] {
-        web.spec.settings.job = Some(Job {
-            max_concurrent: 1,
-            cron: Some(cron.to_owned()),
-            timeout_ms,
-        });
-        let update = update_service(&web.cluster.state, &service_id("web"), 1, &web.deploy());
-        assert!(
-            update.unwrap_err().to_string().contains("needs a newer berth"),
-            "{cron}"
-        );
-    }
 }
 
 #[test]

@@ -6,12 +6,12 @@ use crate::services::ownership::Owned;
 use crate::tests::ErrorKind;
 use crate::tests::{host_id, service_id, task_id};
 use crate::volumes::orders::{
-    abandon_volume, check_creation, check_joint_removal, check_not_lost, check_removal, departing_volumes,
-    forget_removed_volume, record_removal,
+    abandon_volume, check_creation, check_not_lost, check_removal, departing_volumes, forget_removed_volume,
+    record_removal,
 };
 use crate::volumes::promotion::{Listings, PromoteOptions, plan_promotion};
 use crate::volumes::{MAX_INVENTORY_ITEMS, hash_further_volumes};
-use crate::{FORMER_IDS_ATTRIBUTE, Feature, Scheduler, StoredStatus};
+use crate::{FORMER_IDS_ATTRIBUTE, Scheduler, StoredStatus};
 
 const OLD_COPY: &str = "data.moved-0123456789ab";
 const HAS_LEFT: &str = "volume data is on a, which has left the cluster";
@@ -38,7 +38,7 @@ fn scale(web: &mut Web, replicas: u64) {
     web.update(|spec| spec.settings.replicas = Some(replicas));
 }
 
-/// Removes a host as an older version does, which records nothing.
+/// Removes a host's keys, and records nothing about its volumes.
 pub(super) fn remove_host(web: &mut Web, host: &str) {
     for kind in ["leases", "status", "hosts"] {
         web.cluster.put(&keys::document_key(kind, host), None);
@@ -218,16 +218,15 @@ fn removal_records_a_volume_that_no_task_is_known_to_have_used() {
 }
 
 #[test]
-fn forced_removal_needs_schedulers_that_wait() {
-    let mut web = database();
-    assert!(check_removal(&web.cluster.state, &host_id("a"), true, &[]).is_ok());
-    web.cluster
-        .set_host_document("b", |host| drop(host.facts.remove(Feature::SlotVolumes.attribute())));
+fn forced_removal_gives_up_only_volumes_that_the_host_has() {
+    let web = database();
+
     let check =
         |names: &[&str]| check_removal(&web.cluster.state, &host_id("a"), true, names).map_err(|error| error.kind());
+
     assert_eq!(
         [check(&[]), check(&["other"]), check(&["data"])],
-        [Err(ErrorKind::Conflict), Err(ErrorKind::NotFound), Ok(())]
+        [Ok(()), Err(ErrorKind::NotFound), Ok(())]
     );
 }
 
@@ -397,20 +396,6 @@ fn order_gives_up_one_copy() {
 }
 
 #[test]
-fn removal_among_older_hosts_must_name_every_volume() {
-    let mut web = database();
-    web.update(|spec| spec.task.volumes.extend(["cache".to_owned()]));
-    web.cluster
-        .set_host_document("b", |host| drop(host.facts.remove(Feature::SlotVolumes.attribute())));
-    let check =
-        |names: &[&str]| check_removal(&web.cluster.state, &host_id("a"), true, names).map_err(|error| error.kind());
-    assert_eq!(
-        [check(&["cache"]), check(&["cache", "data"])],
-        [Err(ErrorKind::Conflict), Ok(())]
-    );
-}
-
-#[test]
 fn promotion_leaves_the_copy_of_another_slot_alone() {
     let mut web = with_replicas(2);
     report(&mut web, "c", &[OLD_COPY]);
@@ -527,26 +512,6 @@ fn slot_follows_its_last_task_once_its_recorded_copy_is_gone() {
     assert_eq!(web.hosts(), ["c"]);
 }
 
-pub(super) fn downgrade(web: &mut Web, host: &str) {
-    web.cluster
-        .set_host_document(host, |host| drop(host.facts.remove(Feature::SlotVolumes.attribute())));
-}
-
-#[test]
-fn service_without_replicas_waits_for_an_older_host_that_has_left() {
-    for (template, name) in [("data", "data"), ("data-{{.Task.Slot}}", "data-1")] {
-        let mut web =
-            Web::create(|spec| (spec.settings.replicas, spec.task.volumes) = (Some(0), [template.to_owned()].into()));
-        downgrade(&mut web, "a");
-        report(&mut web, "a", &[name]);
-        remove_host(&mut web, "a");
-        scale(&mut web, 1);
-        assert_waits(&web, "is on a, which has left the cluster");
-        abandon(&mut web, name);
-        assert_eq!(web.hosts(), ["b"]);
-    }
-}
-
 #[test]
 fn old_copy_on_the_recorded_host_points_to_newer_data() {
     let mut web = database();
@@ -564,21 +529,6 @@ fn every_old_copy_is_offered() {
         assert_waits(&web, &format!("on c: `berth volume promote {copy}`"));
     }
     assert_waits(&web, "only the newest is accepted");
-}
-
-#[test]
-fn lost_older_hosts_can_be_removed_together() {
-    let mut web = database();
-    downgrade(&mut web, "a");
-    downgrade(&mut web, "b");
-    let check = |web: &Web| check_joint_removal(&web.cluster.state, &host_id("a"), true, &[], &[host_id("b")]);
-    assert!(check(&web).is_err());
-    web.cluster.lose_hosts(&["a", "b"]);
-    assert!(check(&web).is_ok());
-    let message = check_removal(&web.cluster.state, &host_id("a"), true, &[])
-        .unwrap_err()
-        .to_string();
-    assert!(message.contains("berth hosts rm --force b a"), "{message}");
 }
 
 #[test]

@@ -1,17 +1,13 @@
 //! Which tasks restart in place without quorum.
 
-use std::net::Ipv4Addr;
-
 use berth_wire::ids::TaskId;
-use berth_wire::network::{IngressPort, MeshPort, Transport};
 
 use super::*;
 use crate::State;
 use crate::services::Job;
 use crate::services::offline::tasks_to_restart;
-use crate::services::own_endpoints::OwnEndpoints;
 use crate::services::restore::{SavedServices, services_to_save};
-use crate::tests::{host_id, task_id};
+use crate::tests::host_id;
 
 /// What host `a` restarts with this view, after all its containers have exited with 0.
 fn restarts(web: &Web, view: &State, was_interrupted: bool) -> Vec<TaskId> {
@@ -60,29 +56,4 @@ fn only_the_newest_task_of_a_slot_restarts_and_only_until_it_is_retired() {
     web.cluster.set_availability("a", Availability::Drain);
     web.cluster.wait(0);
     assert!(restarts(&web, &web.cluster.state, false).is_empty());
-}
-
-#[test]
-fn task_of_an_earlier_version_gets_an_address_that_its_port_leads_to() {
-    let web = Web::create(|spec| "bridge".clone_into(&mut spec.task.network_mode));
-    let (local, address) = (&web.engines["a"], |last: u8| Ipv4Addr::new(10, 0, 0, last));
-    let mesh = [(81, [2, 3]), (80, [4, 5])].map(|(published, tasks)| MeshPort {
-        port: IngressPort {
-            protocol: Transport::Tcp,
-            published,
-            target: 80,
-        },
-        endpoints: tasks.map(address).into(),
-        served: tasks.map(address).into(),
-    });
-    let mut saved = services_to_save(&web.cluster.state, &host_id("a"), local, &SavedServices::new());
-    let (saved, mut own) = (saved.get_mut("web").unwrap(), OwnEndpoints::default());
-    std::sync::Arc::make_mut(&mut saved.service).current.settings.ingress = vec![mesh[1].port.clone()];
-    let mut task = local.values().next().unwrap().record.clone();
-    for id in ["first", "first", "second", "third"] {
-        task.id = task_id(id);
-        own.hold_served_address(&task, saved, &mesh);
-    }
-    let holders = [2, 3, 4, 5].map(|last| own.holders.get(&address(last)).map(TaskId::as_str));
-    assert_eq!(holders, [None, None, Some("first"), Some("second")]);
 }

@@ -3,7 +3,6 @@
 use serde_json::Value;
 
 use super::*;
-use crate::Feature;
 use crate::report::metrics::gauges_by_service;
 use crate::report::stacks::summaries;
 use crate::services::Job;
@@ -40,7 +39,6 @@ fn stop_keeps_containers_and_raises_no_alarm() {
     for replicas in [Some(3), None] {
         let mut web = Web::create(|spec| spec.settings.replicas = replicas);
         web.set_stopped(false);
-        assert!(!Feature::Projects.is_used(&web.cluster.state));
         web.is_slow = |step| matches!(step, TaskStep::Stop { .. });
         web.set_stopped(true);
         assert_eq!(summary(&web), json!(["degraded", true, false, 3]));
@@ -48,7 +46,7 @@ fn stop_keeps_containers_and_raises_no_alarm() {
         web.wait(2 * DEADLINE_MS);
         assert_eq!(summary(&web), json!(["degraded", true, false, 0]));
         let state = &web.cluster.state;
-        assert!(Feature::Projects.is_used(state) && explain_slots(state).is_empty());
+        assert!(explain_slots(state).is_empty());
         assert!(web.engines.values().all(|tasks| tasks.len() == 1));
         for (name, _, value) in &gauges_by_service(state, 0)[0].1 {
             assert_eq!(*value, u64::from(*name == "berth_service_stopped"), "{name}");
@@ -59,19 +57,6 @@ fn stop_keeps_containers_and_raises_no_alarm() {
         assert_eq!(summary(&web), json!(["running", false, false, 3]));
         assert_eq!((web.service().generation, &web.service().previous), (1, &None));
     }
-}
-
-#[test]
-fn older_host_prevents_a_stop() {
-    let mut web = Web::create(|_| {});
-    web.cluster.put_json(
-        &keys::document_key("hosts", "old"),
-        &json!({ "id": "old", "name": "old" }),
-    );
-    assert!(matches!(
-        set_stopped(&web.cluster.state, "web", true, 1),
-        Err(CommandError::Conflict(_))
-    ));
 }
 
 #[test]
@@ -167,5 +152,5 @@ fn stop_outlives_the_restore_of_an_earlier_backup() {
     };
     let transaction = write_back(&restored, agent, &web.engines["a"], &saved).unwrap();
     restored.preview(&transaction);
-    assert!(restored.services.all["web"].is_stopped && Feature::Projects.is_used(&restored));
+    assert!(restored.services.all["web"].is_stopped);
 }

@@ -3,7 +3,6 @@
 use berth_wire::network::Transport;
 
 use super::*;
-use crate::Feature;
 use crate::services::Port;
 
 fn publish(spec: &mut ParsedSpec) {
@@ -50,23 +49,4 @@ fn one_task_costs_the_same_among_many() {
             "{few:?} {many:?}"
         );
     }
-}
-
-#[test]
-fn layout_changes_once_there_is_a_service_and_every_host_supports_it() {
-    let mut cluster = three_linked_hosts();
-    cluster.wait(0);
-    assert!(!Feature::SplitDocuments.is_used(&cluster.state));
-    cluster.set_host_document("d", |host| _ = host.facts.remove(Feature::SplitDocuments.attribute()));
-    let mut web = Web::create_in(cluster, publish);
-    assert!(!Feature::SplitDocuments.is_used(&web.cluster.state));
-    let before = web.cluster.state.clone();
-    web.cluster.set_host_document("d", |_| {});
-    web.settle();
-    let after = &web.cluster.state;
-    assert!(after.splits_documents());
-    assert_eq!(after.services.tasks, before.services.tasks);
-    let (old, new) = (&before.network.balancers["web"], &after.network.balancers["web"]);
-    assert_eq!(new.tasks.len(), 3);
-    assert!(old.value == new.value && old.index < new.index);
 }

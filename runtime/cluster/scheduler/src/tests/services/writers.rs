@@ -133,7 +133,7 @@ fn scaling_and_draining_wait_for_the_last_writer_of_a_path() {
 }
 
 #[test]
-fn host_stops_first_even_if_an_older_scheduler_has_planned_an_overlap() {
+fn host_stops_first_even_if_an_overlap_was_planned() {
     assert_stops_first(&mut database(mount("volume", "data", false), Some(1)), |web| {
         let slow_stop = std::mem::replace(&mut web.is_slow, |_| true);
         web.set_image("v2");
@@ -142,21 +142,4 @@ fn host_stops_first_even_if_an_older_scheduler_has_planned_an_overlap() {
         web.cluster.put_json(&crate::services::keys::task(&task.id), &task);
         web.is_slow = slow_stop;
     });
-}
-
-#[test]
-fn start_first_is_refused_where_only_older_hosts_would_replace_the_writer() {
-    let mut web = database(mount("volume", "data", false), Some(1));
-    super::lost_volumes::downgrade(&mut web, "a");
-    assert!(
-        writer_warnings(&web.cluster.state, &service_id("web"))[0]
-            .text()
-            .contains("while a has an older berth")
-    );
-    let update = |web: &Web| update_service(&web.cluster.state, &service_id("web"), 1, &web.deploy());
-    assert!(update(&web).is_ok());
-    web.spec.task.volumes.insert("more".to_owned());
-    assert!(matches!(update(&web), Err(CommandError::Conflict(_))));
-    web.spec.settings.update.starts_first = false;
-    assert!(update(&web).is_ok());
 }

@@ -6,9 +6,9 @@ use berth_wire::message::Message;
 use berth_wire::transaction::Transaction;
 
 use super::retention::{DAY, HOUR};
-use crate::causes::{BackupCause, asked_for};
+use crate::causes::BackupCause;
 use crate::model::backups::{Maintenance, Setting, key};
-use crate::model::{CommandError, Feature, State, Stored, TransactionBuilder};
+use crate::model::{CommandError, State, Stored, TransactionBuilder};
 
 /// Replaces the backup setting `old` by `new`. For the same repository, maintenance is due at once if it has failed, or
 /// if `applies_keep` asks to apply the retention rules now.
@@ -45,7 +45,6 @@ pub fn store_setting(
     let mut writes = TransactionBuilder::default();
     writes.replace(key("setting"), backups.setting.as_ref(), Some(&new));
     writes.replace(key("maintenance"), backups.maintenance.as_ref(), Some(&maintenance));
-    Feature::Backups.require(state, asked_for::BACKUP_REPOSITORY, &mut writes.0)?;
     Ok(writes.0)
 }
 
@@ -189,7 +188,7 @@ mod tests {
             ..Maintenance::default()
         };
         let (_, first) = set(&mut store, "one", 1);
-        assert!(Feature::Backups.is_used(&store.state) && store.write(&store_maintenance(&first, &damaged)));
+        assert!(store.write(&store_maintenance(&first, &damaged)));
         let (since, second) = set(&mut store, "one", 2);
         assert_eq!((since, second.due, second.damage.is_some()), (1, 2, true));
         let (since, third) = set(&mut store, "two", 3);

@@ -15,8 +15,8 @@ use berth_wire::docker::VolumeKind;
 use berth_wire::ids::{ContainerId, HostId};
 use berth_wire::message::Message;
 
+use crate::model::State;
 use crate::model::backups::{BackupFailure, BackupMode, BackupRecord, BackupSuccess, CLUSTER, SavedVolume};
-use crate::model::{Feature, State};
 use crate::volumes::evidence::about_copy;
 pub use requests::unreached_volumes;
 
@@ -222,7 +222,7 @@ impl Entry {
     /// Notes a deploy, restore or new setting, without which a recovery is outdated. A short-lived container is none.
     fn note_cluster_change(&mut self, state: &State, now: i64) {
         let restores = state.restores.all.values().map(|restore| restore.index);
-        let deploy = state.guards.get(&Feature::Services).map(|guard| guard.index);
+        let deploy = state.services.lock.as_ref().map(|lock| lock.index);
         let setting = state.backups.setting.as_ref().map(|setting| setting.index);
         let requests = state
             .containers

@@ -8,11 +8,11 @@ use berth_wire::problems::Severity::{Serious, Warning};
 use serde_json::Value;
 
 use super::*;
+use crate::MemoryKill;
 use crate::model::https::{Https, Route, host_key, name_key};
 use crate::problems::{FailingInstance, MemberFault, Observations, Standing};
 use crate::report::https::OwnCertificate;
 use crate::volumes::backups;
-use crate::{Feature, MemoryKill};
 
 const SECRET: &str = "hunter2";
 const HOUR_MS: u64 = 60 * MINUTE_MS;
@@ -132,11 +132,7 @@ impl Web {
         self.cluster.put_json(&backups::key("maintenance"), maintenance);
     }
 
-    fn switch_alerts_on(&mut self, able_hosts: &[&str]) {
-        for host in able_hosts {
-            self.cluster
-                .set_host_document(host, |host| host.facts.extend([Feature::Alerts.advertisement()]));
-        }
+    fn switch_alerts_on(&mut self) {
         self.put(
             "alerts",
             "setting",
@@ -225,12 +221,18 @@ fn scenes_and_next(kind: ProblemKind) -> (Vec<Scene>, ProblemKind) {
         HttpsWarning => (https_warnings(), BackupFailing),
         BackupFailing => (failing_backups(), BackupWarning),
         BackupWarning => (vec![failed_maintenance()], AlertsFailing),
-        AlertsFailing => (vec![failing_alerts()], HostLacksAlerts),
-        HostLacksAlerts => (
+        AlertsFailing => (vec![failing_alerts()], HostOutdated),
+        HostOutdated => (
             vec![scene(
-                Warning,
-                |web| web.switch_alerts_on(&["a", "b"]),
-                |web| web.switch_alerts_on(&HOSTS),
+                Serious,
+                |web| {
+                    web.cluster
+                        .set_host_document("c", |host| host.version = "0.3.0".to_owned())
+                },
+                |web| {
+                    web.cluster
+                        .set_host_document("c", |host| host.version = "0.4.0".to_owned())
+                },
             )],
             Unknown,
         ),
@@ -556,7 +558,7 @@ fn failed_maintenance() -> Scene {
 
 fn failing_alerts() -> Scene {
     let raise = |web: &mut Web| {
-        web.switch_alerts_on(&HOSTS);
+        web.switch_alerts_on();
         web.put(
             "alerts",
             "notify",

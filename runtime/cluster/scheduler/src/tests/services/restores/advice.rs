@@ -4,7 +4,6 @@ use berth_wire::clock::NANOS_PER_SECOND;
 use berth_wire::message::{Fragment, Message};
 
 use super::*;
-use crate::Feature;
 use crate::tests::ErrorKind;
 use crate::tests::{copy_id, host_id, service_id};
 use crate::volumes::backups::key;
@@ -102,11 +101,6 @@ fn a_copy_on_a_host_is_offered_before_a_snapshot_unless_that_is_newer() {
 /// new ID, or else a move has handed on the old one.
 fn site_with_old_copy(is_restored: bool) -> Site {
     let mut site = Site::new(1);
-    for host in HOSTS {
-        site.web
-            .cluster
-            .set_host_document(host, |one| one.facts.extend([Feature::DataMap.advertisement()]));
-    }
     site.web.cluster.put_json(&key("setting"), &Setting::default());
 
     site.save("a", "data", "a", None);
