@@ -6,8 +6,6 @@
 //! | `alerts/setting` | the sealed URLs | any host |
 //! | `alerts/messages/ID` | a message that waits | the scheduling host; its sender deletes it |
 //! | `alerts/notify`, `alerts/heartbeat` | which host reaches the receiver, or why none does | the hosts that try |
-//!
-//! Older hosts ignore these keys, so they need no guard.
 
 use std::collections::BTreeSet;
 

@@ -72,7 +72,7 @@ pub fn status_share(state: &State) -> usize {
     share.unwrap_or(usize::MAX)
 }
 
-/// An older version reports only its machine's memory.
+/// The budget that a host has published, or else its machine's memory.
 fn memory_budget(host: &HostDocument) -> u64 {
     let budget = host.facts.get(MEMORY_BUDGET_ATTRIBUTE);
     budget.and_then(|bytes| bytes.parse().ok()).unwrap_or(host.memory)

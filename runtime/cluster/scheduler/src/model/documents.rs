@@ -313,7 +313,7 @@ pub struct StoredStatus {
     /// are more up to date than their entries in this host status.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub placed: BTreeSet<ShortContainerId>,
-    /// Data for operators; empty for a host with an older version.
+    /// Data for operators.
     #[serde(default)]
     pub monitoring: HostMonitoring,
 }

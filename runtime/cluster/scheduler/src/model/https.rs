@@ -115,7 +115,7 @@ pub struct NameRecord {
     pub addresses: BTreeSet<IpAddr>,
     /// Why the next order need not wait for the end of the backoff.
     pub occasion: Option<Occasion>,
-    /// `None` in a record that version 0.3.0 has written.
+    /// What the name has used of the CA's limits; `None` until that is first stored.
     pub allowance: Option<Allowance>,
 }
 

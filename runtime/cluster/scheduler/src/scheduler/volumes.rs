@@ -86,7 +86,7 @@ impl<'a> SchedulingRound<'a, '_> {
             }
 
             shorten_reasons(&mut drain);
-            // Other remedies for the same texts, such as none from an older scheduler, are no reason to write.
+            // Other remedies for the same texts are no reason to write.
             if let Some(stored) = state
                 .volume_drains
                 .get(source)

@@ -297,7 +297,7 @@ impl AssignedTask<'_> {
         self.stored.task.is_retired() || self.is_released() || self.blocks_successor()
     }
 
-    /// Whether a scheduler of an older version waits for a start-first successor that must not run beside this task.
+    /// Whether the scheduler waits for a start-first successor that must not run beside this task.
     fn blocks_successor(&self) -> bool {
         others_in_slot(self.early_starters, self.stored.task)
             .filter_map(|other| self.state.services.task(&other.record.id))
@@ -309,7 +309,7 @@ impl AssignedTask<'_> {
             })
     }
 
-    /// Whether the task may start beside its predecessor. An older scheduler also asks that of a task that writes data.
+    /// Whether the task may start beside its predecessor. Its service may have forbidden that since it was planned.
     fn starts_first(&self, task: &Task) -> bool {
         let service = self.state.services.all.get(&task.service);
         task.starts_first && service.is_none_or(|service| may_overlap(self.state, service, &task.revision))

@@ -35,8 +35,7 @@ fn services_of<'a>(state: &'a State, project: &'a str) -> impl Iterator<Item = &
     services.filter(move |service| service.compose_project() == Some(project))
 }
 
-/// What is known of a project's binds: its stored record, updated with the specs and tasks of its services. This also
-/// works for a project that a version without records has deployed.
+/// What is known of a project's binds: its stored record, updated with the specs and tasks of its services.
 #[must_use]
 pub fn current_record(state: &State, project: &str) -> BindRecord {
     let stored = state.services.binds.get(project);

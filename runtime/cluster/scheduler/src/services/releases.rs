@@ -120,7 +120,7 @@ impl<'a> Stack<'a> {
             history: history.map(|stored| History::clone(stored)).unwrap_or_default(),
         };
 
-        // An older host leaves the releases when it removes the last service.
+        // Releases that have outlasted all of their services are not those of a new stack.
         let had_services = |last: &Release| last.services.len() > last.earlier_jobs.len();
         if stack.services.is_empty() && stack.history.releases.last().is_some_and(had_services) {
             stack.history = History::default();

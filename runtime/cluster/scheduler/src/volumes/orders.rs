@@ -315,7 +315,7 @@ fn volumes_on(state: &State, host: &HostId) -> BTreeSet<String> {
 }
 
 /// Records the volumes of a host that is about to be removed, since its inventory goes with it. That covers services
-/// that have not run since an upgrade, and volumes that were filled for a later deploy. `None` if nothing changes.
+/// that have not run yet, and volumes that were filled for a later deploy. `None` if nothing changes.
 #[must_use]
 pub fn record_removal(state: &State, host: &HostId) -> Option<Transaction> {
     state.hosts.get(host)?;

@@ -112,8 +112,8 @@ impl<'a> Lineage<'a> {
     /// Works out which copy (one instance of a volume's data) has replaced which, by a restore from a snapshot or by a
     /// promotion, which makes another existing copy the current one.
     ///
-    /// Both leave one of the `entries` in the backup repository. Older versions wrote no entries, so `restored_from`,
-    /// which is read from a snapshot's tags, stands in for them. `snapshots` are newest first. `setting` is the
+    /// Both leave one of the `entries` in the backup repository. Where that is missing, `restored_from`,
+    /// which is read from a snapshot's tags, stands in for it. `snapshots` are newest first. `setting` is the
     /// cluster's backup configuration.
     #[must_use]
     pub fn new(state: &State, setting: &'a Setting, snapshots: &'a [Snapshot], entries: &[Succession]) -> Self {

@@ -44,7 +44,7 @@ pub struct Service {
     /// When it was last stopped or started, which makes no generation.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub switched: Option<i64>,
-    /// Whether this generation is rolled out start-first, whatever its policy. Older schedulers ignore it.
+    /// Whether this generation is rolled out start-first, whatever its policy.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub starts_first: bool,
     /// The commands that `rollback_cause` advises.

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::documents::{Deployment, Revision};
 
-/// A service as one or more releases have it. It holds its revision, since an older scheduler deletes unused ones.
+/// A service as one or more releases have it. It holds its revision, since the scheduler deletes unused ones.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReleasedService {
     /// Its spec.
@@ -28,7 +28,7 @@ pub struct Release {
     pub time: i64,
     /// Who made it; empty if that is unknown.
     pub who: String,
-    /// The git commit that its client has reported; may be empty. An older host drops it.
+    /// The git commit that its client has reported; may be empty.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub commit: String,
     /// The services that return by themselves if their update leaves no replica, while that update may still do so.

@@ -1,4 +1,4 @@
-//! The service labels that lift a safe default. They are read from the spec, which every version stores whole.
+//! The service labels that lift a safe default. They are read from the spec.
 
 use super::documents::Service;
 use crate::causes::OVERLAP_LABEL;

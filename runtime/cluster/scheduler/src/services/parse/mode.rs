@@ -44,7 +44,7 @@ fn is_job(mode: &ServiceMode) -> bool {
     mode.replicated_job.is_some() || mode.global_job.is_some()
 }
 
-/// Warns about a time limit without effect. It is not refused, since services of older versions may have the label.
+/// Warns about a time limit without effect. It is not refused, since stored services may have the label.
 #[must_use]
 pub fn time_limit_warning(spec: &ServiceSpec) -> Option<String> {
     let is_on_container = spec.task_template.container_spec.labels.contains_key(TIMEOUT_LABEL);
