@@ -518,6 +518,61 @@ paths:
         '409': {$ref: '#/components/responses/Conflict'}
         default: {$ref: '#/components/responses/EngineError'}
 
+  /berth/unreadable:
+    get:
+      operationId: listUnreadableDocuments
+      tags: [engine]
+      x-role: admin
+      summary: List the cluster's documents that cannot be parsed
+      responses:
+        '200':
+          description: OK
+          content:
+            application/json: {schema: {type: array, items: {$ref: '#/components/schemas/UnreadableDocument'}}}
+        default: {$ref: '#/components/responses/EngineError'}
+
+  /berth/unreadable/document:
+    get:
+      operationId: getUnreadableDocument
+      tags: [engine]
+      x-role: admin
+      summary: Get one of them with its text
+      parameters:
+        - {name: key, in: query, required: true, schema: {type: string}, description: As the list has it.}
+      responses:
+        '200':
+          description: OK
+          content: {application/json: {schema: {$ref: '#/components/schemas/UnreadableDocument'}}}
+        '404': {$ref: '#/components/responses/NotFound'}
+        default: {$ref: '#/components/responses/EngineError'}
+    post:
+      operationId: replaceUnreadableDocument
+      tags: [engine]
+      x-role: admin
+      summary: Replace it with a text that can be parsed
+      parameters:
+        - {name: key, in: query, required: true, schema: {type: string}, description: As the list has it.}
+      requestBody:
+        required: true
+        content:
+          application/json:
+            schema: {type: object, required: [text], properties: {text: {type: string}}}
+      responses:
+        '200': {description: OK}
+        '404': {$ref: '#/components/responses/NotFound'}
+        default: {$ref: '#/components/responses/EngineError'}
+    delete:
+      operationId: deleteUnreadableDocument
+      tags: [engine]
+      x-role: admin
+      summary: Delete it
+      parameters:
+        - {name: key, in: query, required: true, schema: {type: string}, description: As the list has it.}
+      responses:
+        '200': {description: OK}
+        '404': {$ref: '#/components/responses/NotFound'}
+        default: {$ref: '#/components/responses/EngineError'}
+
   /berth/logs/{service}:
     get:
       operationId: getKeptLogs
@@ -2263,10 +2318,18 @@ components:
     ProblemKind:
       type: string
       description: Later versions may add kinds, which an older host passes on as `unknown`.
-      enum: [no_quorum, store_full, member_failing, host_lost, host_stopped, host_behind, disk_full, host_certificate,
+      enum: [no_quorum, store_full, unreadable_document, member_failing, host_lost, host_stopped, host_behind,
+        disk_full, host_certificate,
         network, service_down, service_degraded, crash_loop, deploy_failed, job_failed, job_overran, job_missed,
         out_of_memory, container_failing, container_waiting, route_down, https_warning, backup_failing, backup_warning,
         alerts_failing, host_lacks_alerts, unknown]
+    UnreadableDocument:
+      type: object
+      required: [key, error]
+      properties:
+        key: {type: string, description: Below the cluster's directory.}
+        error: {type: string, description: It quotes nothing of the document.}
+        text: {type: string, description: A list leaves it out.}
     Severity:
       type: string
       description: '`serious` if users or data are affected.'

@@ -50,11 +50,6 @@ pub(crate) async fn backup(store: &EtcdClient, output: Output, args: BackupArgs)
         .with_context(|| format!("cannot create {}", file.display()))
         .map_err(|error| Failure::new(FAILED, error))?;
 
-    if let Some(host) = &header.outdated_host {
-        eprint_message(format!(
-            "the join token and containers' variables in this backup are not encrypted, because {host} is not upgraded yet"
-        ));
-    }
     print(&format_summary(output, &header, bytes, file))?;
     if let Some(name) = as_volume_name(file) {
         eprint_message(message!(

@@ -57,7 +57,7 @@ fn exchange_frame(at: SocketAddr, bytes: &[u8]) -> Option<(u8, Vec<u8>)> {
 /// Asks a peer port for the cluster ID and the ID of member `name`. Non-members may ask too; the cluster ID
 /// is also in every client response.
 fn query_cluster_and_member_id(at: SocketAddr, name: &str) -> (u64, u64) {
-    let query = br#"{"protocol":"berth-peer","versions":[1,1]}"#;
+    let query = br#"{"protocol":"berth-peer","versions":[4,4]}"#;
     let (kind, payload) = exchange_frame(at, &encode_frame(QUERY_FRAME, query)).expect("a response");
     assert_eq!(kind, QUERY_RESPONSE_FRAME);
     let told: serde_json::Value = serde_json::from_slice(&payload).unwrap();
@@ -80,7 +80,7 @@ fn unknown_peers_are_not_persisted_and_do_not_block_joins() {
     });
     for peer_id in 1..=UNKNOWN_PEER_COUNT {
         let hello = format!(
-            "{{\"protocol\":\"berth-peer\",\"versions\":[1,1],\"cluster\":{id},\"from\":{peer_id},\"to\":{to},\
+            "{{\"protocol\":\"berth-peer\",\"versions\":[4,4],\"cluster\":{id},\"from\":{peer_id},\"to\":{to},\
              \"birth\":{peer_id},\"stream\":\"control\",\"about\":{{\"name\":\"x\",\"peer_urls\":[],\"client_urls\":[]}}}}"
         );
         let response_kind = exchange_frame(at, &encode_frame(HELLO_FRAME, hello.as_bytes())).map(|(kind, _)| kind);

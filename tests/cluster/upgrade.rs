@@ -7,10 +7,10 @@ use std::io::{Read as _, Write as _};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::process::Command;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU16, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use berth_harness::{Cluster, Lan, Response, Scratch, V3JsonClient, need_root, run, until};
+use berth_harness::{Cluster, Lan, Scratch, need_root, run, until};
 use serde_json::{Value, json};
 
 use crate::recorder::{assert_history_consistent, record_history};
@@ -45,7 +45,7 @@ fn encode_frame(kind: u8, payload: &[u8]) -> Vec<u8> {
 struct VersionProxy {
     /// The lowest peer protocol version to advertise in rewritten handshakes.
     min_version: u16,
-    max_version: AtomicU16,
+    max_version: u16,
     rewritten: AtomicU64,
 }
 
@@ -54,7 +54,7 @@ impl VersionProxy {
     fn open(lan: &Lan, host: u8, versions: (u16, u16)) -> Arc<VersionProxy> {
         let proxy = Arc::new(VersionProxy {
             min_version: versions.0,
-            max_version: AtomicU16::new(versions.1),
+            max_version: versions.1,
             rewritten: AtomicU64::new(0),
         });
         let (own, name) = (Arc::clone(&proxy), lan.host_netns(host));
@@ -106,7 +106,7 @@ impl VersionProxy {
 
     fn rewrite_handshake(&self, payload: &[u8]) -> Vec<u8> {
         let mut handshake: Value = serde_json::from_slice(payload).unwrap();
-        handshake["versions"] = json!([self.min_version, self.max_version.load(Ordering::Relaxed)]);
+        handshake["versions"] = json!([self.min_version, self.max_version]);
         handshake["features"] = json!(["what nobody knows yet"]);
         if handshake["about"].is_object() {
             handshake["about"]["zone"] = json!("a");
@@ -127,7 +127,7 @@ fn rolling_upgrade_to_newer_peer_protocol() {
         let history = record_history(&cluster.clients(), 17, |_| {
             for at in 0..3 {
                 cluster.stop(at);
-                let proxy = VersionProxy::open(&lan, u8::try_from(at).unwrap(), (1, 4));
+                let proxy = VersionProxy::open(&lan, u8::try_from(at).unwrap(), (4, 5));
                 cluster.restart(at);
                 cluster.wait_all_healthy();
                 until("handshakes from upgraded members", TIMEOUT, || {
@@ -148,93 +148,6 @@ fn rolling_upgrade_to_newer_peer_protocol() {
                 cluster.log(at)
             );
         }
-    });
-}
-
-/// Sends a member a transaction with two writes.
-fn send_transaction(cluster: &Cluster, at: usize) -> Response {
-    let body = r#"{"writes":[{"action":"set","key":"/a"},{"action":"set","key":"/b"}]}"#;
-    cluster.request_json(at, "POST", "/berth/transaction", body)
-}
-
-#[test]
-fn transactions_are_accepted_once_all_members_are_upgraded() {
-    need_root();
-    let scratch = Scratch::new();
-    let lan = Lan::new(&scratch, 3);
-    let proxies: Vec<_> = (0..3).map(|at| VersionProxy::open(&lan, at, (1, 1))).collect();
-    let flags = [&FAST_ELECTION_FLAGS[..], &["--snapshot-count", "20"]].concat();
-    let mut cluster = Cluster::start_at(&berth(), &scratch, lan.member_endpoints(), &flags);
-    lan.run_in_bridge_netns(|| {
-        cluster.wait_all_healthy();
-        for at in 0..3 {
-            let response = send_transaction(&cluster, at);
-            assert_eq!(response.status, 503, "{}", response.text());
-            assert!(
-                response.text().contains("does not know transactions"),
-                "{}",
-                response.text()
-            );
-        }
-        assert!(crate::workload::put_key(cluster.client(0), "/single", "1").is_some());
-        for (at, proxy) in proxies.iter().enumerate() {
-            cluster.stop(at);
-            proxy.max_version.store(2, Ordering::Relaxed);
-            cluster.restart(at);
-            cluster.wait_all_healthy();
-        }
-        // Send a transaction to every member, which also tests forwarding from the followers to the leader.
-        for at in 0..3 {
-            until("a transaction", TIMEOUT, || {
-                (send_transaction(&cluster, at).status == 200).then_some(())
-            });
-        }
-        // A restarted member accepts transactions even while a peer is down and cannot report its protocol
-        // version. Earlier transactions show that all members support them, even once those have been
-        // compacted into a snapshot.
-        for number in 0..50 {
-            assert!(crate::workload::put_key(cluster.client(0), "/single", &number.to_string()).is_some());
-        }
-        cluster.kill(2);
-        cluster.stop(0);
-        cluster.restart(0);
-        cluster.wait_healthy(0);
-        until("a transaction without a member", TIMEOUT, || {
-            (send_transaction(&cluster, 0).status == 200).then_some(())
-        });
-    });
-}
-
-#[test]
-fn v3_is_served_once_the_last_member_is_upgraded() {
-    need_root();
-    let scratch = Scratch::new();
-    let lan = Lan::new(&scratch, 3);
-    let proxies: Vec<_> = (0..3).map(|at| VersionProxy::open(&lan, at, (1, 2))).collect();
-    let mut cluster = Cluster::start_at(&berth(), &scratch, lan.member_endpoints(), &FAST_ELECTION_FLAGS);
-    lan.run_in_bridge_netns(|| {
-        cluster.wait_all_healthy();
-        for at in 0..3 {
-            let error = V3JsonClient::new(cluster.client(at)).put("k", "1").unwrap_err();
-            assert_eq!(error, "etcdserver: not capable");
-        }
-        for (at, proxy) in proxies.iter().enumerate() {
-            cluster.stop(at);
-            proxy.max_version.store(3, Ordering::Relaxed);
-            cluster.restart(at);
-            cluster.wait_all_healthy();
-        }
-        until("a put", TIMEOUT, || {
-            V3JsonClient::new(cluster.client(0)).put("k", "1").ok()
-        });
-        // A restarted member serves the v3 API even while a peer is down. It cannot ask for that peer's
-        // version, but its Raft log shows that all members support v3.
-        cluster.kill(2);
-        cluster.stop(0);
-        cluster.restart(0);
-        until("a put without a member", TIMEOUT, || {
-            V3JsonClient::new(cluster.client(0)).put("k", "2").ok()
-        });
     });
 }
 

@@ -242,7 +242,7 @@ fn join_token_is_valid_for_a_day_after_it_was_last_printed() {
 }
 
 #[test]
-fn secret_files_are_root_only_and_backups_encrypted_until_an_outdated_host_joins() {
+fn secret_files_are_root_only_and_backups_are_encrypted() {
     let hosts = crate::start_cluster(1);
     let started = run_sleep_container(&cluster_docker_cli(&hosts, 0), "db", "-e PASSWORD=sesame4711");
     let container = format!("containers/{}.json", started.ok());
@@ -252,11 +252,5 @@ fn secret_files_are_root_only_and_backups_encrypted_until_an_outdated_host_joins
         assert_eq!(path.metadata().unwrap().mode() & 0o777, 0o600, "{name}");
     }
     let backup = || request("127.0.0.1:2379".parse().unwrap(), "GET", "/berth/backup", &[], b"");
-    let is_plaintext = || hosts.lan.on_host(0, backup).unwrap().text().contains("sesame4711");
-    assert!(!is_plaintext());
-    let outdated = r#"value={"format":1,"id":"01d","name":"old","address":"127.0.0.1","port":1}"#;
-    cluster_key_request(&hosts, "PUT", "hosts/01d", outdated);
-    until("an unencrypted backup, and a warning", TIMEOUT, || {
-        (is_plaintext() && hosts.log(0).contains("backups are not encrypted")).then_some(())
-    });
+    assert!(!hosts.lan.on_host(0, backup).unwrap().text().contains("sesame4711"));
 }

@@ -21,6 +21,7 @@ mod placement;
 mod secrets;
 mod stacks;
 mod status;
+mod unreadable;
 pub(crate) mod updates;
 mod why;
 mod writers;

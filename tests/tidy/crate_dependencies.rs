@@ -62,6 +62,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "berth-sdk",
             "berth-futures",
             "berth-tls",
+            "berth-upgrade",
             "berth-wire",
         ],
     ),

@@ -53,9 +53,3 @@ pub use complete::handle_request as handle_completion_request;
 pub use dispatch::{CommandFuture, DaemonCommand, DaemonRunner, run, run_hidden_mode};
 pub use docker::hints::with_user_hint;
 pub use keys::etcdctl::run as run_etcdctl;
-#[cfg(any(test, fuzzing))]
-pub use remote::multiplex::fuzz::check as fuzz_ssh_streams;
-
-#[cfg(test)]
-#[path = "../../../tests/fuzz/mutate.rs"]
-mod mutate;

@@ -72,13 +72,7 @@ impl Mismatch<'_> {
             connection,
         } = *self;
 
-        let choice = if series(client) > series(host) {
-            format!("Upgrade the host and restart Berth there, or use berth {host} here")
-        } else {
-            format!("Use berth {host} here")
-        };
-        let refusal = format!("this client is berth {client}, but the host runs berth {host}. {choice}");
-
+        let refusal = name_releases(client, host);
         if series(host) < series(FIRST_RELEASE_WITH_PROGRAM) {
             return refusal.into();
         }
@@ -92,6 +86,23 @@ impl Mismatch<'_> {
             connection.download()
         )
     }
+}
+
+fn name_releases(client: &str, host: &str) -> String {
+    let choice = if series(client) > series(host) {
+        format!("Upgrade the host and restart Berth there, or use berth {host} here")
+    } else {
+        format!("Use berth {host} here")
+    };
+    format!("this client is berth {client}, but the host runs berth {host}. {choice}")
+}
+
+/// The refusal for a client of release `own` that fails before it can ask for `/version`, as over ssh. `server` is the
+/// `Server` header of a ping. `None` if that names the same release, or no Berth.
+#[must_use]
+pub fn mismatch_of_server(own: &str, server: &str) -> Option<String> {
+    let host = server.strip_prefix("Berth/")?.split(' ').next()?;
+    (host != own).then(|| name_releases(own, host))
 }
 
 /// The release of the `berth` client that sends this `User-Agent`. `None` for any other program.

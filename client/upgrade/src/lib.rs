@@ -6,4 +6,5 @@
 
 pub mod clients;
 pub mod cluster;
+pub mod engine;
 pub mod running_hosts;

@@ -2,6 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::clock::{MINUTE_FORMAT, at_second};
 use crate::problems::{Problem, ProblemKind, Severity};
 
 /// The route that takes an [`AlertSettingRequest`] and returns an [`AlertStatus`].
@@ -203,8 +204,7 @@ impl Alert {
 
 /// Formats Unix seconds as `2025-01-31 03:12`.
 fn minute(seconds: i64) -> String {
-    let time = crate::clock::render(seconds.saturating_mul(1_000_000_000));
-    time.chars().take(16).collect::<String>().replace('T', " ")
+    at_second(seconds).strftime(MINUTE_FORMAT).to_string()
 }
 
 fn chat_line(text: &str) -> String {

@@ -1,6 +1,7 @@
-//! Formats and parses timestamps, which are Unix nanoseconds in an `i64` (valid until 2262).
+//! Formats and parses times. A bare number is Unix nanoseconds in an `i64` (valid until 2262).
 
-use time::OffsetDateTime;
+pub use jiff::Timestamp;
+use jiff::fmt::{rfc2822, temporal};
 
 use crate::duration::nanoseconds;
 
@@ -10,58 +11,77 @@ pub const NEVER: &str = "0001-01-01T00:00:00Z";
 /// Nanoseconds in one second.
 pub const NANOS_PER_SECOND: i64 = 1_000_000_000;
 
+/// How messages and tables show a minute, as in `2027-01-31 03:12`.
+pub const MINUTE_FORMAT: &str = "%F %H:%M";
+
+/// The time of Unix seconds. Beyond the year 9999, it is 1970.
+#[must_use]
+pub fn at_second(seconds: i64) -> Timestamp {
+    Timestamp::from_second(seconds).unwrap_or_default()
+}
+
+/// The time of Unix milliseconds. Beyond the year 9999, it is 1970.
+#[must_use]
+pub fn at_millisecond(millis: i64) -> Timestamp {
+    Timestamp::from_millisecond(millis).unwrap_or_default()
+}
+
+fn at_nanosecond(nanos: i64) -> Timestamp {
+    Timestamp::from_nanosecond(nanos.into()).unwrap_or_default()
+}
+
+/// Appends what [`Timestamp`] displays, Go's `RFC3339Nano` in UTC, without the cost of `format!`.
+pub fn write_rfc3339(out: &mut Vec<u8>, time: Timestamp) {
+    // Writing to a vector cannot fail.
+    drop(temporal::DateTimePrinter::new().print_timestamp(&time, out));
+}
+
 /// Formats as RFC 3339 without trailing fractional zeros. 0 becomes Docker's zero time.
 #[must_use]
 pub fn render(nanos: i64) -> String {
     if nanos == 0 {
         return NEVER.to_owned();
     }
-    let fixed = render_fixed(nanos);
-    let digits = fixed.trim_end_matches('Z').trim_end_matches('0').trim_end_matches('.');
-    format!("{digits}Z")
+    at_nanosecond(nanos).to_string()
 }
 
 /// Formats as RFC 3339 with nine fractional digits, as in container logs.
 #[must_use]
 pub fn render_fixed(nanos: i64) -> String {
-    let Ok(time) = OffsetDateTime::from_unix_timestamp_nanos(i128::from(nanos)) else {
-        return NEVER.to_owned();
-    };
-    format!(
-        "{:04}-{:02}-{:02}T{:02}:{:02}:{:02}.{:09}Z",
-        time.year(),
-        u8::from(time.month()),
-        time.day(),
-        time.hour(),
-        time.minute(),
-        time.second(),
-        time.nanosecond()
-    )
+    format!("{:.9}", at_nanosecond(nanos))
 }
 
 /// Formats as RFC 3339 with whole seconds, or with microseconds as in RFC 5424.
 #[must_use]
 pub fn render_zulu(nanos: i64, micro: bool) -> String {
-    let fixed = render_fixed(nanos);
-    let length = if micro { 26 } else { 19 };
-    format!("{}Z", fixed.get(..length).unwrap_or(&fixed))
+    let digits = if micro { 6 } else { 0 };
+    format!("{:.digits$}", at_nanosecond(nanos))
 }
 
 /// Formats as a traditional syslog timestamp in UTC: `Jan  2 15:04:05`.
 #[must_use]
 pub fn render_stamp(nanos: i64) -> String {
-    let time = OffsetDateTime::from_unix_timestamp_nanos(i128::from(nanos)).unwrap_or(OffsetDateTime::UNIX_EPOCH);
-    let month = time.month().to_string();
-    let month = month.get(..3).unwrap_or_default();
-    let (hour, minute, second) = time.to_hms();
-    format!("{month} {:>2} {hour:02}:{minute:02}:{second:02}", time.day())
+    at_nanosecond(nanos).strftime("%b %e %T").to_string()
 }
 
-/// Parses an RFC 3339 timestamp, as found in log files.
+/// Formats Unix seconds as in `Tue, 05 Mar 2024 10:00:00 GMT`. Empty before the year 0.
+#[must_use]
+pub fn render_http_date(seconds: i64) -> String {
+    let text = rfc2822::DateTimePrinter::new().timestamp_to_rfc9110_string(&at_second(seconds));
+    text.unwrap_or_default()
+}
+
+/// Parses the date in an HTTP header into Unix seconds. As in Go, a wrong day of the week does not matter.
+#[must_use]
+pub fn parse_http_date(text: &str) -> Option<i64> {
+    let parser = rfc2822::DateTimeParser::new().relaxed_weekday(true);
+    Some(parser.parse_timestamp(text).ok()?.as_second())
+}
+
+/// Parses an RFC 3339 timestamp. Its seconds and minutes may be left out.
 #[must_use]
 pub fn parse_rfc3339(text: &str) -> Option<i64> {
-    let time = OffsetDateTime::parse(text, &time::format_description::well_known::Rfc3339).ok()?;
-    i64::try_from(time.unix_timestamp_nanos()).ok()
+    text.parse::<Timestamp>().ok()?.as_nanosecond().try_into().ok()
 }
 
 /// Parses a `since` or `until` parameter: `SECONDS`, `SECONDS.NANOS` or RFC 3339.
@@ -110,14 +130,9 @@ fn parse_age(text: &str) -> Option<i64> {
 fn parse_date(text: &str) -> Option<i64> {
     let (day, time) = text.split_once('T').unwrap_or((text, ""));
     let (clock, zone) = time.split_at(time.find(['Z', 'z', '+', '-']).unwrap_or(time.len()));
-    let missing = match clock.len() {
-        0 => "00:00:00",
-        2 => ":00:00",
-        5 => ":00",
-        _ => "",
-    };
+    let clock = if clock.is_empty() { "00" } else { clock };
     let zone = if zone.is_empty() { "Z" } else { zone };
-    parse_rfc3339(&format!("{day}T{clock}{missing}{zone}"))
+    parse_rfc3339(&format!("{day}T{clock}{zone}"))
 }
 
 fn fraction_nanos(fraction: &str) -> Option<i64> {
@@ -125,27 +140,6 @@ fn fraction_nanos(fraction: &str) -> Option<i64> {
         return None;
     }
     format!("{fraction:0<9}").parse().ok()
-}
-
-/// Converts days since 1970 to year, month and day. Internally years start in March, so that leap days come last.
-/// This is Howard Hinnant's `civil_from_days`. Months and days count from 1.
-#[doc(hidden)]
-#[must_use]
-pub fn date_from_unix_days(days: u64) -> (u64, u64, u64) {
-    const DAYS_PER_400_YEARS: u64 = 146_097;
-    // Shift the epoch to 1 March of year 0.
-    let days = days + 719_468;
-    let (era, day) = (days / DAYS_PER_400_YEARS, days % DAYS_PER_400_YEARS);
-    let year = (day - day / 1460 + day / 36_524 - day / 146_096) / 365;
-    let day = day - (365 * year + year / 4 - year / 100);
-    let month = (5 * day + 2) / 153;
-    let of_month = day - (153 * month + 2) / 5 + 1;
-    let (year, month) = if month < 10 {
-        (year, month + 3)
-    } else {
-        (year + 1, month - 9)
-    };
-    (year + era * 400, month, of_month)
 }
 
 #[cfg(test)]
@@ -162,6 +156,53 @@ mod tests {
             render_fixed(1_795_469_618_500_000_000),
             "2026-11-23T21:33:38.500000000Z"
         );
+    }
+
+    #[test]
+    fn formats_for_syslog_and_http() {
+        let nanos = 1_709_632_800_999_999_999;
+
+        assert_eq!(render_zulu(nanos, false), "2024-03-05T10:00:00Z");
+        assert_eq!(render_zulu(nanos, true), "2024-03-05T10:00:00.999999Z");
+        assert_eq!(render_stamp(nanos), "Mar  5 10:00:00");
+        assert_eq!(render_http_date(1_709_632_800), "Tue, 05 Mar 2024 10:00:00 GMT");
+    }
+
+    #[test]
+    fn parses_http_dates() {
+        assert_eq!(parse_http_date("Tue, 05 Mar 2024 10:00:00 GMT"), Some(1_709_632_800));
+        assert_eq!(parse_http_date("Sun, 05 Mar 2024 10:00:00 GMT"), Some(1_709_632_800));
+        assert_eq!(parse_http_date("yesterday"), None);
+    }
+
+    #[test]
+    fn stored_times_keep_their_text_and_value() {
+        for (nanos, text) in [
+            (i64::MIN, "1677-09-21T00:12:43.145224192Z"),
+            (-1, "1969-12-31T23:59:59.999999999Z"),
+            (951_826_154_000_000_000, "2000-02-29T12:09:14Z"),
+            (1_709_164_800_120_000_000, "2024-02-29T00:00:00.12Z"),
+            (4_107_542_400_000_000_001, "2100-03-01T00:00:00.000000001Z"),
+            (i64::MAX, "2262-04-11T23:47:16.854775807Z"),
+        ] {
+            let mut written = Vec::new();
+            write_rfc3339(&mut written, at_nanosecond(nanos));
+
+            assert_eq!(written, text.as_bytes());
+            assert_eq!(render(nanos), text);
+            assert_eq!(parse_rfc3339(text), Some(nanos));
+            assert_eq!(parse_rfc3339(&render_fixed(nanos)), Some(nanos));
+        }
+    }
+
+    #[test]
+    fn parses_the_times_of_other_programs() {
+        assert_eq!(parse_rfc3339("1970-01-01T05:30:01.5+05:30"), Some(1_500_000_000));
+        assert_eq!(parse_rfc3339("1970-01-01t00:00:01z"), Some(NANOS_PER_SECOND));
+        assert_eq!(parse_rfc3339("1970-01-01 00:00:01-00:00"), Some(NANOS_PER_SECOND));
+        assert_eq!(parse_rfc3339("1970-01-01T00:00:01"), None);
+        assert_eq!(parse_rfc3339(NEVER), None);
+        assert_eq!(NEVER.parse::<Timestamp>().unwrap().as_second(), -62_135_596_800);
     }
 
     #[test]

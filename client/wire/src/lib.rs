@@ -90,6 +90,7 @@ pub mod stacks;
 #[doc(hidden)]
 pub mod task_commands;
 pub mod text;
+pub mod tcp_table;
 pub mod transaction;
 #[doc(hidden)]
 pub mod verbatim;

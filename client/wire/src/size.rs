@@ -1,4 +1,4 @@
-//! Parses human-readable sizes and CPU counts: `512m`, `1.5g`, `0.5`.
+//! Formats sizes, and parses sizes and CPU counts: `512m`, `1.5g`, `0.5`.
 
 /// Parses a byte size with an optional unit b, k, m, g, t or p (powers of 1024). `kb` and `kib` both mean `k`.
 ///
@@ -52,9 +52,74 @@ fn parse_scaled_decimal(text: &str, unit: i128) -> Option<i64> {
     i64::try_from(number).ok()
 }
 
+/// Formats a size of data in powers of 1000 with three significant digits, like docker's client: `4.26MB`. A negative
+/// size, which the API uses for an unknown one, is `0B`.
+#[must_use]
+pub fn decimal(bytes: impl Into<i128>) -> String {
+    let (hundredths, unit) = in_largest_unit(bytes.into(), 1000, &["B", "kB", "MB", "GB", "TB", "PB"]);
+    let (whole, fraction) = (hundredths / 100, hundredths % 100);
+    let number = match whole {
+        ..10 => format!("{whole}.{fraction:02}"),
+        10..100 => format!("{whole}.{}", fraction / 10),
+        _ => return format!("{whole}{unit}"),
+    };
+    format!("{}{unit}", number.trim_end_matches('0').trim_end_matches('.'))
+}
+
+/// Formats a measurement in powers of 1024 with one decimal: `1.5KiB`.
+#[must_use]
+pub fn binary(bytes: u64) -> String {
+    match in_largest_unit(bytes.into(), 1024, &["B", "KiB", "MiB", "GiB", "TiB"]) {
+        (_, "B") => format!("{bytes}B"),
+        (hundredths, unit) => format!("{}.{}{unit}", hundredths / 100, hundredths / 10 % 10),
+    }
+}
+
+/// Formats a limit or reservation of memory in whole units: `2 GiB`, or else rounded up as in `1536 MiB`.
+#[must_use]
+pub fn memory(bytes: u64) -> String {
+    if bytes.is_multiple_of(1 << 30) {
+        format!("{} GiB", bytes >> 30)
+    } else {
+        format!("{} MiB", bytes.div_ceil(1 << 20))
+    }
+}
+
+/// Counts in hundredths of the largest unit that fits, rounding down.
+fn in_largest_unit(bytes: i128, step: i128, units: &[&'static str]) -> (i128, &'static str) {
+    let (mut hundredths, mut index) = (bytes.max(0) * 100, 0);
+    while hundredths >= step * 100 && index + 1 < units.len() {
+        hundredths /= step;
+        index += 1;
+    }
+    (hundredths, units[index])
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn formats_sizes() {
+        for (bytes, in_decimal, in_binary, as_memory) in [
+            (0, "0B", "0B", "0 GiB"),
+            (10, "10B", "10B", "1 MiB"),
+            (999, "999B", "999B", "1 MiB"),
+            (1_000, "1kB", "1000B", "1 MiB"),
+            (1_536, "1.53kB", "1.5KiB", "1 MiB"),
+            (4_260_000, "4.26MB", "4.0MiB", "5 MiB"),
+            (12_340_000, "12.3MB", "11.7MiB", "12 MiB"),
+            (64 << 20, "67.1MB", "64.0MiB", "64 MiB"),
+            (100_000_000, "100MB", "95.3MiB", "96 MiB"),
+            (8 << 30, "8.58GB", "8.0GiB", "8 GiB"),
+        ] {
+            assert_eq!(decimal(bytes), in_decimal);
+            assert_eq!(binary(bytes), in_binary);
+            assert_eq!(memory(bytes), as_memory);
+        }
+        assert_eq!(decimal(-1), "0B");
+        assert_eq!(decimal(u64::MAX), "18446PB");
+    }
 
     #[test]
     fn parses_sizes_and_cpu_counts() {

@@ -201,7 +201,7 @@ fn mirror_on_ext4_has_stores_to_dirty_pages_and_leaves_the_last_tenth() {
     let disk = nix::sys::statvfs::statvfs(volumes).unwrap();
     let bytes = usize::try_from(disk.blocks_available() * disk.fragment_size() * 48 / 100).unwrap();
     fs::write(data.join("large"), vec![1_u8; bytes]).unwrap();
-    site.berth("volume backup data").assert_fails("MB, and host0 can spare");
+    site.berth("volume backup data").assert_fails("B, and host0 can spare");
     assert!(!volumes.join("._mirrors/data/_data/large").exists());
 
     // The mirror has space for only one of the two names.

@@ -48,6 +48,7 @@ const DENIED: &str = "
     /berth/images/* /berth/images/*/remove
     /berth/stacks/*/protection /berth/former/stacks
     /berth/order/numbers/* /berth/order/stamps /berth/order/checks /berth/order/secrets /berth/order/configs
+    /berth/unreadable /berth/unreadable/document
     /berth/alerts /berth/alerts/outage";
 
 /// Other spellings of denied paths.

@@ -176,6 +176,20 @@ pub(crate) enum ClusterAction {
     /// Run it on the copy, once the original is switched off for good. The copy continues as that host, with its
     /// services and secrets. It lacks what the original has written to its volumes since the disk was copied.
     KeepCopy,
+    /// List, show, replace or delete the cluster's documents that Berth cannot read
+    ///
+    /// Without KEY, it lists them. With KEY alone, it prints that document's text. Whatever depends on such a document
+    /// keeps running, but neither changes nor heals until the document is replaced or deleted.
+    Repair {
+        /// The document's key, as berth status names it
+        key: Option<String>,
+        /// Replace the document with the text of this file
+        #[arg(long, value_name = "FILE", requires = "key")]
+        from: Option<std::path::PathBuf>,
+        /// Delete the document; hosts write back what their running containers need
+        #[arg(long, requires = "key", conflicts_with = "from")]
+        delete: bool,
+    },
     /// Show where alerts and heartbeats go, and whether they arrive
     ///
     /// It exits with 1 while a receiver fails. To change them, use berth cluster set.

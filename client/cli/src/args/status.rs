@@ -1,8 +1,7 @@
 //! Flags of `berth status`.
 
-use berth_wire::clock::{NANOS_PER_SECOND, parse_since};
+use berth_wire::clock::{NANOS_PER_SECOND, Timestamp, parse_since};
 use clap::Args;
-use time::OffsetDateTime;
 
 /// Show what needs a person, or what has happened.
 ///
@@ -20,9 +19,7 @@ pub(crate) struct StatusArgs {
 
 /// Returns Unix seconds.
 fn parse_start(text: &str) -> Result<i64, &'static str> {
-    let now = OffsetDateTime::now_utc()
-        .unix_timestamp()
-        .saturating_mul(NANOS_PER_SECOND);
+    let now = Timestamp::now().as_second().saturating_mul(NANOS_PER_SECOND);
     let nanos = parse_since(text, now);
     let nanos = nanos.ok_or("it must be an age such as 90m, 24h or 7d, or a time such as 2027-01-31T18:00")?;
     Ok(nanos.max(0) / NANOS_PER_SECOND)

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
+use berth_wire::clock::Timestamp;
 use berth_compose::{
     BuildConfig, BuildSecret, BuildSecretSource, Project, PullPolicy, SERVICE_CONTEXT_PREFIX, Service, names,
 };
@@ -13,8 +14,6 @@ use berth_wire::labels::COMPOSE_BUILT_FOR_LABEL;
 use berth_wire::maps::CollectMap as _;
 use berth_wire::message;
 use berth_wire::message::MessageError;
-use time::OffsetDateTime;
-use time::format_description::well_known::Rfc3339;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
@@ -451,8 +450,8 @@ fn should_pull(policy: PullPolicy, image: Option<&ImageInspect>) -> bool {
         PullPolicy::Never => false,
         PullPolicy::Missing | PullPolicy::Build => image.is_none(),
         PullPolicy::After(seconds) => image.is_none_or(|image| {
-            let tagged = OffsetDateTime::parse(&image.metadata.last_tag_time, &Rfc3339);
-            let tagged = tagged.map_or(0, OffsetDateTime::unix_timestamp);
+            let tagged = image.metadata.last_tag_time.parse();
+            let tagged = tagged.map_or(0, Timestamp::as_second);
             now_unix_seconds().saturating_sub(tagged) > i64::try_from(seconds).unwrap_or(i64::MAX)
         }),
     }

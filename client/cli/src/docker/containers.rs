@@ -106,7 +106,7 @@ pub(crate) fn now_unix_seconds() -> i64 {
 
 /// The current time in Unix nanoseconds.
 pub(crate) fn now_unix_nanos() -> i64 {
-    i64::try_from(time::OffsetDateTime::now_utc().unix_timestamp_nanos()).unwrap_or(i64::MAX)
+    i64::try_from(jiff::Timestamp::now().as_nanosecond()).unwrap_or(i64::MAX)
 }
 
 pub(crate) async fn stop(global: &GlobalFlags, args: StopArgs) -> Outcome {

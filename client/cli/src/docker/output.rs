@@ -1,5 +1,6 @@
 //! Text formatting of tables, ages, ports and sizes. No I/O.
 
+use berth_wire::clock::at_second;
 use berth_wire::docker::{ContainerSummary, ImageHistoryItem, ImageSummary, PortSummary, SearchResult, SystemInfo};
 use berth_wire::message;
 use berth_wire::message::{Advised, printable};
@@ -50,10 +51,7 @@ pub(crate) fn container_table(rows: &[ContainerSummary], width: ColumnWidth, now
 
 /// Formats a Unix timestamp like docker's client.
 fn format_timestamp(seconds: i64) -> String {
-    let time = time::OffsetDateTime::from_unix_timestamp(seconds);
-    let time = time.unwrap_or(time::OffsetDateTime::UNIX_EPOCH);
-    let (hour, minute, second) = time.to_hms();
-    format!("{} {hour:02}:{minute:02}:{second:02} +0000 UTC", time.date())
+    at_second(seconds).strftime("%F %T +0000 UTC").to_string()
 }
 
 /// Field names and column headers for `ps --format`.

@@ -1,6 +1,7 @@
 //! `berth cluster`: creates a cluster, and manages its token, CA and settings.
 
 mod alerts;
+mod repair;
 
 use berth_sdk::EngineClient;
 use berth_wire::alerts::{ALERTS_PATH, AlertStatus};
@@ -29,6 +30,12 @@ pub(super) async fn run(engine: &EngineClient, action: ClusterAction, output: Ou
         ClusterAction::KeepCopy => return keep_copy(engine).await,
         ClusterAction::Token { rotate } => print_join_command(engine, rotate, output).await,
         ClusterAction::RotateCa => rotate_ca(engine, output).await,
+        ClusterAction::Repair { key, from, delete } => match (key, from) {
+            (None, _) => repair::list(engine, output).await,
+            (Some(key), Some(file)) => repair::replace(engine, &key, &file).await,
+            (Some(key), None) if delete => repair::delete(engine, &key).await,
+            (Some(key), None) => repair::show(engine, &key, output).await,
+        },
         ClusterAction::Alerts => alerts::show(engine, output).await,
         ClusterAction::Set {
             settings,

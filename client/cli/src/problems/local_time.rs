@@ -1,7 +1,8 @@
 //! Times in the reader's zone.
 
-use time::{OffsetDateTime, PrimitiveDateTime};
-use tz::TimeZone;
+use berth_wire::clock::{MINUTE_FORMAT, at_second};
+use jiff::civil::DateTime;
+use jiff::tz::TimeZone;
 
 use crate::docker::containers::now_unix_seconds;
 
@@ -15,12 +16,9 @@ pub(crate) struct LocalClock {
 impl LocalClock {
     /// Uses `TZ`, or else the system's zone. As in the C library, a zone that cannot be read is UTC.
     pub(crate) fn of_reader() -> Self {
-        let zone = match std::env::var("TZ") {
-            Ok(name) => TimeZone::from_posix_tz(&name),
-            Err(_) => TimeZone::local(),
-        };
+        let setting = std::env::var("TZ").unwrap_or_else(|_| "/etc/localtime".to_owned());
         Self {
-            zone: zone.unwrap_or_else(|_| TimeZone::utc()),
+            zone: find_zone(&setting).unwrap_or(TimeZone::UTC),
             now: now_unix_seconds(),
         }
     }
@@ -28,7 +26,7 @@ impl LocalClock {
     #[cfg(test)]
     pub(crate) fn utc(now: i64) -> Self {
         Self {
-            zone: TimeZone::utc(),
+            zone: TimeZone::UTC,
             now,
         }
     }
@@ -37,9 +35,9 @@ impl LocalClock {
     pub(crate) fn recent(&self, time: i64) -> String {
         let (local, today) = (self.local(time), self.local(self.now).date());
         if local.date() == today {
-            hour_and_minute(local)
-        } else if local.date().next_day() == Some(today) {
-            format!("yesterday {}", hour_and_minute(local))
+            local.strftime("%H:%M").to_string()
+        } else if local.date().tomorrow().is_ok_and(|day| day == today) {
+            local.strftime("yesterday %H:%M").to_string()
         } else {
             self.dated(time)
         }
@@ -47,46 +45,47 @@ impl LocalClock {
 
     /// `2027-01-04 03:12`.
     pub(crate) fn dated(&self, time: i64) -> String {
-        let local = self.local(time);
-        format!("{} {}", local.date(), hour_and_minute(local))
+        self.local(time).strftime(MINUTE_FORMAT).to_string()
     }
 
-    /// Each time has the offset of its own day, since summer time may have begun since.
-    fn local(&self, time: i64) -> PrimitiveDateTime {
-        let offset = self
-            .zone
-            .find_local_time_type(time)
-            .map_or(0, tz::LocalTimeType::ut_offset);
-        let shifted = OffsetDateTime::from_unix_timestamp(time.saturating_add(i64::from(offset)));
-        let shifted = shifted.unwrap_or(OffsetDateTime::UNIX_EPOCH);
-        PrimitiveDateTime::new(shifted.date(), shifted.time())
+    fn local(&self, time: i64) -> DateTime {
+        self.zone.to_datetime(at_second(time))
     }
 }
 
-fn hour_and_minute(time: PrimitiveDateTime) -> String {
-    format!("{:02}:{:02}", time.hour(), time.minute())
+/// The zone of a value of `TZ`: a file, a name or a POSIX rule.
+fn find_zone(setting: &str) -> Option<TimeZone> {
+    let name = setting.strip_prefix(':').unwrap_or(setting);
+    if name.starts_with('/') {
+        return TimeZone::tzif(name, &std::fs::read(name).ok()?).ok();
+    }
+    TimeZone::get(name).or_else(|_| TimeZone::posix(name)).ok()
 }
 
 #[cfg(test)]
 mod tests {
-    use time::macros::datetime;
+    use jiff::Timestamp;
 
     use super::*;
 
     #[test]
     fn days_and_summer_time_are_the_readers() {
-        let clock = LocalClock {
-            zone: TimeZone::from_posix_tz("CET-1CEST,M3.5.0,M10.5.0/3").unwrap(),
-            now: datetime!(2027-03-28 12:00 UTC).unix_timestamp(),
-        };
-        for (time, expected) in [
-            (datetime!(2027-03-28 01:30 UTC), "03:30"),
-            (datetime!(2027-03-27 23:30 UTC), "00:30"),
-            (datetime!(2027-03-27 22:30 UTC), "yesterday 23:30"),
-            (datetime!(2027-03-26 22:30 UTC), "2027-03-26 23:30"),
-        ] {
-            assert_eq!(clock.recent(time.unix_timestamp()), expected);
+        let seconds = |time: &str| time.parse::<Timestamp>().unwrap().as_second();
+        for setting in ["CET-1CEST,M3.5.0,M10.5.0/3", "Europe/Berlin", ":Europe/Berlin"] {
+            let clock = LocalClock {
+                zone: find_zone(setting).unwrap(),
+                now: seconds("2027-03-28T12:00Z"),
+            };
+
+            for (time, expected) in [
+                ("2027-03-28T01:30Z", "03:30"),
+                ("2027-03-27T23:30Z", "00:30"),
+                ("2027-03-27T22:30Z", "yesterday 23:30"),
+                ("2027-03-26T22:30Z", "2027-03-26 23:30"),
+            ] {
+                assert_eq!(clock.recent(seconds(time)), expected);
+            }
         }
-        assert_eq!(clock.dated(i64::MAX), "1970-01-01 00:00");
+        assert_eq!(LocalClock::utc(0).dated(i64::MAX), "1970-01-01 00:00");
     }
 }

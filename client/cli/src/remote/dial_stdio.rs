@@ -12,10 +12,11 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, BufReader, Stdin, copy, s
 use tokio::net::{TcpStream, UnixStream};
 
 use super::engine_client;
-use super::multiplex::{ACCEPTANCE, Api, Multiplexer, OFFER, Stream, hangup};
+use super::multiplex::{self, ACCEPTANCE, Api, OFFER, OFFER_START, hangup};
 use crate::args::GlobalFlags;
 use crate::exit::{FAILED, Failure, Outcome};
 use crate::remedies;
+use crate::terminal::print_diagnostic;
 
 /// Relays standard input and output until the engine closes the connection, or serves a client's streams.
 pub(crate) async fn run(global: &GlobalFlags) -> Outcome {
@@ -47,6 +48,13 @@ pub(crate) async fn run(global: &GlobalFlags) -> Outcome {
         serve_streams(input, path, &global.endpoints).await?;
         return Ok(0);
     }
+    if start.starts_with(OFFER_START) {
+        // ssh shows this even if the client then fails before the engine can compare their releases.
+        print_diagnostic(format!(
+            "warning: this host runs Berth {}, and the client is of another release",
+            env!("CARGO_PKG_VERSION")
+        ));
+    }
 
     let mut output = stdout();
     let (mut reader, mut writer) = socket.into_split();
@@ -69,11 +77,10 @@ async fn serve_streams(input: BufReader<Stdin>, socket: &Path, endpoints: &str) 
     let mut output = stdout();
     output.write_all(ACCEPTANCE).await?;
     output.flush().await?;
-    let accept = |api: Api, stream: Stream| {
-        let connecting = connect(api, socket.to_owned(), endpoints.to_owned());
-        berth_futures::spawn(async move { stream.serve(connecting.await).await });
-    };
-    Multiplexer::start(output).receive(input, accept).await
+
+    let connect = |api: Api| connect(api, socket.to_owned(), endpoints.to_owned());
+    let served = multiplex::serve(tokio::io::join(input, output), connect).await;
+    served.map_err(io::Error::other)
 }
 
 async fn connect_socket(path: &Path) -> anyhow::Result<UnixStream> {

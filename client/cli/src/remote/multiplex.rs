@@ -1,32 +1,39 @@
-//! Carries any number of connections in one ssh session, since sshd allows ten sessions and starts a shell for each.
+//! Carries many connections in one ssh session, since sshd allows ten sessions and starts a shell for each.
 //!
 //! The client sends [`OFFER`]. A `dial-stdio` that knows it responds with [`ACCEPTANCE`]; any other passes it to the
-//! engine, for which it is a ping. Frames follow: the stream's number (4 bytes, big-endian), the [`Kind`] (1), the
-//! payload's length (4) and the payload. Frames of an unknown kind or stream are ignored.
+//! engine, for which it is a ping. HTTP/2 follows, with one request for each connection. Its path names the [`Api`],
+//! and the two bodies are the connection's bytes. Any status but 200 has an error message as its body.
 
-#[cfg(any(test, fuzzing))]
-pub(crate) mod fuzz;
-
-use std::collections::HashMap;
+use std::future::{pending, poll_fn};
 use std::io;
 use std::os::fd::AsFd;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::pin::pin;
 use std::time::Duration;
 
+use h2::client::{ResponseFuture, SendRequest};
+use h2::server::SendResponse;
+use h2::{Reason, RecvStream, SendStream};
+use hyper::body::Bytes;
+use hyper::{Request, Response, StatusCode};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
-use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, BufWriter};
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::UnixStream;
-use tokio::sync::Semaphore;
-use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
+use tokio::net::unix::{ReadHalf, WriteHalf};
 
-pub(super) const OFFER: &[u8] = b"HEAD /_ping HTTP/1.1\r\nBerth-Streams: 1\r\nHost: localhost\r\n\r\n";
+pub(super) const OFFER: &[u8] = b"HEAD /_ping HTTP/1.1\r\nBerth-Streams: h2\r\nHost: localhost\r\n\r\n";
+/// How the offer of any protocol begins.
+pub(super) const OFFER_START: &[u8] = b"HEAD /_ping HTTP/1.1\r\nBerth-Streams: ";
 pub(super) const ACCEPTANCE: &[u8] = b"HTTP/1.1 101 Berth-Streams\r\n";
 
-/// A larger frame ends the session.
-const MAX_PAYLOAD_BYTES: usize = 64 << 10;
-/// What a stream may send before the other side has passed it on. It then waits, so the queues are bounded and a slow
-/// reader delays no other stream. ssh's own window has the same size.
-const WINDOW_BYTES: usize = 2 << 20;
+/// About as many as a login may have open files. A further connection waits until one has ended.
+const MAX_STREAMS: u32 = 1000;
+/// What a stream may send before the other side has passed it on. It then waits, so a slow reader delays no other
+/// stream. ssh's own window has the same size.
+const STREAM_WINDOW_BYTES: u32 = 2 << 20;
+/// The same for all streams together. They all wait once 128 readers have stalled.
+const SESSION_WINDOW_BYTES: u32 = 128 * STREAM_WINDOW_BYTES;
+/// What a stream reads and queues at a time. It must fit into HTTP/2's initial window.
+const CHUNK_BYTES: u32 = 32 << 10;
 /// How often a socket that sends no more is checked for whether it still reads.
 const HANGUP_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -37,229 +44,216 @@ pub(super) enum Api {
     Store,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Kind {
-    OpenEngine = 0,
-    OpenStore = 1,
-    Opened = 2,
-    Data = 3,
-    /// The payload is a number of bytes (4, big-endian) that the receiver has passed on.
-    Credit = 4,
-    /// The sender has no more data, but still reads.
-    End = 5,
-    /// In place of `Opened`, its payload is the error.
-    Close = 6,
+impl Api {
+    fn uri(self) -> &'static str {
+        match self {
+            Self::Engine => "http://localhost/engine",
+            Self::Store => "http://localhost/store",
+        }
+    }
 }
 
-const KINDS: [Kind; 7] = [
-    Kind::OpenEngine,
-    Kind::OpenStore,
-    Kind::Opened,
-    Kind::Data,
-    Kind::Credit,
-    Kind::End,
-    Kind::Close,
-];
+/// The client's end of a session.
+#[derive(Clone)]
+pub(super) struct Client(SendRequest<Bytes>);
 
-/// Where the frames of one stream go.
-struct Inbox {
-    frames: UnboundedSender<(Kind, Vec<u8>)>,
-    /// The stream's [`Stream::window`].
-    window: Arc<Semaphore>,
+impl Client {
+    /// Also returns the session, which must be polled, and ends with the transport.
+    pub(super) async fn start(
+        transport: impl AsyncRead + AsyncWrite + Unpin,
+    ) -> Result<(Self, impl Future<Output = Result<(), h2::Error>>), h2::Error> {
+        let handshake = h2::client::Builder::new()
+            .initial_max_send_streams(MAX_STREAMS as usize)
+            .initial_window_size(STREAM_WINDOW_BYTES)
+            .initial_connection_window_size(SESSION_WINDOW_BYTES)
+            .max_frame_size(CHUNK_BYTES)
+            .max_send_buffer_size(CHUNK_BYTES as usize)
+            // Data for a stream that was closed long ago counts as an error, and a session may last for weeks.
+            .max_local_error_reset_streams(None)
+            .enable_push(false)
+            .handshake(transport);
+        let (requests, session) = handshake.await?;
+        Ok((Self(requests), session))
+    }
+
+    /// Opens a stream. Data may follow at once.
+    pub(super) async fn open(self, api: Api) -> io::Result<Stream> {
+        let request = Request::post(api.uri()).body(()).map_err(io::Error::other)?;
+        let mut requests = self.0.ready().await.map_err(io::Error::other)?;
+        let (response, output) = requests.send_request(request, false).map_err(io::Error::other)?;
+        let input = Input::Awaited(response);
+        Ok(Stream { output, input })
+    }
 }
 
-/// One end of a session.
-pub(super) struct Multiplexer {
-    outgoing: UnboundedSender<Vec<u8>>,
-    inboxes: Mutex<HashMap<u32, Inbox>>,
+/// Serves a client's streams until the transport ends. `connect` leads each to its API.
+pub(super) async fn serve<F>(
+    transport: impl AsyncRead + AsyncWrite + Unpin,
+    connect: impl Fn(Api) -> F,
+) -> Result<(), h2::Error>
+where
+    F: Future<Output = anyhow::Result<UnixStream>> + Send + 'static,
+{
+    let handshake = h2::server::Builder::new()
+        .max_concurrent_streams(MAX_STREAMS)
+        .initial_window_size(STREAM_WINDOW_BYTES)
+        .initial_connection_window_size(SESSION_WINDOW_BYTES)
+        .max_frame_size(CHUNK_BYTES)
+        .max_send_buffer_size(CHUNK_BYTES as usize)
+        .max_local_error_reset_streams(None)
+        // A command may give up all of its connections at once.
+        .max_pending_accept_reset_streams(MAX_STREAMS as usize)
+        .handshake(transport);
+    let mut session = handshake.await?;
+
+    while let Some((request, responder)) = session.accept().await.transpose()? {
+        // Dropping a request for anything else resets its stream.
+        let mut apis = [Api::Engine, Api::Store].into_iter();
+        if let Some(api) = apis.find(|api| request.uri() == api.uri()) {
+            berth_futures::spawn(serve_stream(request.into_body(), responder, connect(api)));
+        }
+    }
+    Ok(())
+}
+
+/// Reports the result of connecting to the client, and relays.
+async fn serve_stream(
+    body: RecvStream,
+    mut responder: SendResponse<Bytes>,
+    connecting: impl Future<Output = anyhow::Result<UnixStream>>,
+) -> Result<(), h2::Error> {
+    let mut response = Response::new(());
+    match connecting.await {
+        Ok(socket) => {
+            let output = responder.send_response(response, false)?;
+            let input = Input::Open(body);
+            Stream { output, input }.relay(socket).await;
+            Ok(())
+        }
+        Err(error) => {
+            *response.status_mut() = StatusCode::BAD_GATEWAY;
+            let mut output = responder.send_response(response, false)?;
+            output.send_data(format!("{error:#}").into(), true)
+        }
+    }
 }
 
 /// One connection within a session. Dropping it closes the other end.
 pub(super) struct Stream {
-    id: u32,
-    multiplexer: Arc<Multiplexer>,
-    frames: UnboundedReceiver<(Kind, Vec<u8>)>,
-    /// One permit for each byte that may be sent before the other side returns credit.
-    window: Arc<Semaphore>,
+    output: SendStream<Bytes>,
+    input: Input,
 }
 
-impl Multiplexer {
-    pub(super) fn start(writer: impl AsyncWrite + Send + Unpin + 'static) -> Arc<Self> {
-        let (outgoing, mut frames) = unbounded_channel::<Vec<u8>>();
-        // After an error here, reading fails too.
-        berth_futures::spawn(async move {
-            let mut writer = BufWriter::new(writer);
-            while let Some(frame) = frames.recv().await {
-                writer.write_all(&frame).await?;
-                if frames.is_empty() {
-                    writer.flush().await?;
-                }
-            }
-            Ok::<(), io::Error>(())
-        });
-        Arc::new(Self {
-            outgoing,
-            inboxes: Mutex::default(),
-        })
-    }
+enum Input {
+    /// The host has not yet reported whether it could connect.
+    Awaited(ResponseFuture),
+    Open(RecvStream),
+}
 
-    /// Delivers frames until the session ends. `accept` gets each stream that the other side opens.
-    pub(super) async fn receive(
-        self: &Arc<Self>,
-        mut reader: impl AsyncRead + Unpin,
-        accept: impl Fn(Api, Stream),
-    ) -> io::Result<()> {
-        while let Ok(id) = reader.read_u32().await {
-            let kind = reader.read_u8().await?;
-            let length = reader.read_u32().await? as usize;
-            if length > MAX_PAYLOAD_BYTES {
-                return Err(io::ErrorKind::InvalidData.into());
-            }
-            let mut payload = vec![0; length];
-            reader.read_exact(&mut payload).await?;
-            match KINDS.get(usize::from(kind)) {
-                Some(Kind::OpenEngine) => accept(Api::Engine, self.register(id)),
-                Some(Kind::OpenStore) => accept(Api::Store, self.register(id)),
-                Some(kind) => self.deliver(id, *kind, payload),
-                None => {}
-            }
-        }
-        Ok(())
-    }
-
-    /// Opens a stream, whose `id` must be new. Data may follow at once.
-    pub(super) fn open(self: &Arc<Self>, id: u32, api: Api) -> Stream {
-        let stream = self.register(id);
-        let kind = match api {
-            Api::Store => Kind::OpenStore,
-            Api::Engine => Kind::OpenEngine,
+impl Input {
+    async fn into_body(self) -> io::Result<RecvStream> {
+        let response = match self {
+            Self::Open(body) => return Ok(body),
+            Self::Awaited(response) => unless_session_ended(response.await).await,
         };
-        self.send(id, kind, &[]);
-        stream
-    }
-
-    fn register(self: &Arc<Self>, id: u32) -> Stream {
-        let (sender, frames) = unbounded_channel();
-        let window = Arc::new(Semaphore::new(WINDOW_BYTES));
-        self.inboxes().insert(
-            id,
-            Inbox {
-                frames: sender,
-                window: Arc::clone(&window),
-            },
-        );
-        Stream {
-            id,
-            multiplexer: Arc::clone(self),
-            frames,
-            window,
+        let (head, mut body) = response.map_err(io::Error::other)?.into_parts();
+        if head.status == StatusCode::OK {
+            return Ok(body);
         }
-    }
 
-    fn deliver(&self, id: u32, kind: Kind, payload: Vec<u8>) {
-        let inboxes = self.inboxes();
-        let Some(inbox) = inboxes.get(&id) else { return };
-        if kind == Kind::Credit {
-            let bytes = <[u8; 4]>::try_from(payload).map_or(0, u32::from_be_bytes) as usize;
-            inbox
-                .window
-                .add_permits(bytes.min(WINDOW_BYTES - inbox.window.available_permits()));
-        } else {
-            drop(inbox.frames.send((kind, payload)));
+        // The stream's window limits the message.
+        let mut message = Vec::new();
+        while let Some(Ok(chunk)) = body.data().await {
+            message.extend_from_slice(&chunk);
         }
-    }
-
-    fn send(&self, id: u32, kind: Kind, payload: &[u8]) {
-        let parts: [&[u8]; 4] = [
-            &id.to_be_bytes(),
-            &[kind as u8],
-            &length_of(payload).to_be_bytes(),
-            payload,
-        ];
-        drop(self.outgoing.send(parts.concat()));
-    }
-
-    fn inboxes(&self) -> MutexGuard<'_, HashMap<u32, Inbox>> {
-        self.inboxes.lock().unwrap_or_else(PoisonError::into_inner)
+        Err(io::Error::other(String::from_utf8_lossy(&message).into_owned()))
     }
 }
 
 impl Stream {
     /// Waits until the other side has connected.
-    pub(super) async fn opened(&mut self) -> io::Result<()> {
-        match self.frames.recv().await {
-            Some((Kind::Opened, _)) => Ok(()),
-            Some((_, message)) => Err(io::Error::other(String::from_utf8_lossy(&message).into_owned())),
-            None => Err(io::ErrorKind::ConnectionReset.into()),
-        }
+    pub(super) async fn opened(self) -> io::Result<Self> {
+        let input = Input::Open(self.input.into_body().await?);
+        Ok(Self { input, ..self })
     }
 
-    /// Reports the result of connecting to the side that opened the stream, and relays.
-    pub(super) async fn serve(self, socket: anyhow::Result<UnixStream>) {
-        match socket {
-            Ok(socket) => {
-                self.multiplexer.send(self.id, Kind::Opened, &[]);
-                self.relay(socket).await;
-            }
-            Err(error) => self
-                .multiplexer
-                .send(self.id, Kind::Close, format!("{error:#}").as_bytes()),
-        }
-    }
-
-    /// Copies in both directions until one end has closed. Each direction can end by itself.
+    /// Copies in both directions until both have ended, or one end has closed. Each direction can end by itself.
     pub(super) async fn relay(mut self, mut socket: UnixStream) {
-        let id = self.id;
-        let Self {
-            multiplexer,
-            window,
-            frames,
-            ..
-        } = &mut self;
-        let (mut reader, mut writer) = socket.split();
+        let (mut reader, writer) = socket.split();
+        let mut receiving = pin!(receive(self.input, writer));
 
-        let sending = async {
-            let mut buffer = vec![0; MAX_PAYLOAD_BYTES];
-            while let Ok(count @ 1..) = reader.read(&mut buffer).await {
-                if let Ok(permit) = window.acquire_many(length_of(&buffer[..count])).await {
-                    // The permits return with the other side's `Credit` frame.
-                    permit.forget();
-                }
-                multiplexer.send(id, Kind::Data, &buffer[..count]);
-            }
-            multiplexer.send(id, Kind::End, &[]);
-            let socket: &UnixStream = reader.as_ref();
-            hangup(socket).await;
-        };
-
-        let receiving = async {
-            // Errors are ignored, because a socket that reads no more may still have output.
-            while let Some((kind, payload)) = frames.recv().await.filter(|(kind, _)| *kind != Kind::Close) {
-                if kind == Kind::Data {
-                    drop(writer.write_all(&payload).await);
-                    multiplexer.send(id, Kind::Credit, &length_of(&payload).to_be_bytes());
-                } else if kind == Kind::End {
-                    drop(writer.shutdown().await);
-                }
+        let sent = {
+            let mut sending = pin!(send(&mut reader, &mut self.output));
+            tokio::select! {
+                sent = &mut sending => sent,
+                () = &mut receiving => return drop(sending.await),
             }
         };
 
+        // After a reset, the socket still gets what has arrived before.
+        let socket: &UnixStream = reader.as_ref();
         tokio::select! {
-            () = sending => {}
             () = receiving => {}
+            () = hangup(socket), if sent.is_ok() => {}
         }
     }
 }
 
-impl Drop for Stream {
-    fn drop(&mut self) {
-        self.multiplexer.inboxes().remove(&self.id);
-        self.multiplexer.send(self.id, Kind::Close, &[]);
+/// Sends the socket's output and then its end. Fails as soon as the other side closes the stream.
+async fn send(socket: &mut ReadHalf<'_>, output: &mut SendStream<Bytes>) -> Result<(), h2::Error> {
+    let mut buffer = vec![0; CHUNK_BYTES as usize];
+    loop {
+        // Space for a whole chunk means that the last one has left. So dropping the stream at its end loses no data.
+        output.reserve_capacity(buffer.len());
+        while output.capacity() < buffer.len() {
+            let capacity = poll_fn(|context| output.poll_capacity(context)).await;
+            capacity.ok_or(Reason::STREAM_CLOSED)??;
+        }
+
+        let count = tokio::select! {
+            count = socket.read(&mut buffer) => count.unwrap_or(0),
+            reason = poll_fn(|context| output.poll_reset(context)) => return Err(reason?.into()),
+        };
+        let is_end = count == 0;
+        output.send_data(Bytes::copy_from_slice(&buffer[..count]), is_end)?;
+        if is_end {
+            return Ok(());
+        }
     }
 }
 
-fn length_of(payload: &[u8]) -> u32 {
-    u32::try_from(payload.len()).unwrap_or(u32::MAX)
+/// Writes the stream's data to the socket, and then shuts that direction down.
+async fn receive(input: Input, mut socket: WriteHalf<'_>) {
+    if let Ok(mut body) = input.into_body().await {
+        // Unread data waits here as plain bytes, since h2 ends a session that holds too many small frames.
+        let (mut backlog, mut backlog_writer) = tokio::io::duplex(STREAM_WINDOW_BYTES as usize);
+        let mut window = body.flow_control().clone();
+
+        let collecting = async move {
+            while let Ok(Some(chunk)) = unless_session_ended(body.data().await.transpose()).await {
+                drop(backlog_writer.write_all(&chunk).await);
+            }
+        };
+        let writing = async {
+            let mut buffer = vec![0; CHUNK_BYTES as usize];
+            while let Ok(count @ 1..) = backlog.read(&mut buffer).await {
+                // Errors are ignored, because a socket that reads no more may still have output.
+                drop(socket.write_all(&buffer[..count]).await);
+                drop(window.release_capacity(count));
+            }
+        };
+        tokio::join!(collecting, writing);
+    }
+    drop(socket.shutdown().await);
+}
+
+/// Never returns an error of the whole session. A command would take the end of its socket for success, so that stays
+/// open until the session's owner has found out what happened.
+async fn unless_session_ended<T>(result: Result<T, h2::Error>) -> Result<T, h2::Error> {
+    match result {
+        Err(error) if !error.is_reset() => pending().await,
+        result => result,
+    }
 }
 
 /// Waits until both directions of a socket are closed, or a pipe has no reader.
@@ -271,65 +265,4 @@ pub(super) async fn hangup(file: impl AsFd) {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// A client, and the far ends of its connections to the engine. There is no store.
-    fn session() -> (Arc<Multiplexer>, UnboundedReceiver<UnixStream>) {
-        let (near, far) = UnixStream::pair().unwrap();
-        let (accepted, sockets) = unbounded_channel();
-        let [client, _] = [near, far].map(|socket| {
-            let (reader, writer) = socket.into_split();
-            let (end, accepted) = (Multiplexer::start(writer), accepted.clone());
-            let accept = move |api: Api, stream: Stream| {
-                let (ours, theirs) = UnixStream::pair().unwrap();
-                accepted.send(theirs).unwrap();
-                let socket = if api == Api::Engine {
-                    Ok(ours)
-                } else {
-                    Err(anyhow::anyhow!("no store"))
-                };
-                tokio::spawn(stream.serve(socket));
-            };
-            let receiver = Arc::clone(&end);
-            tokio::spawn(async move { receiver.receive(reader, accept).await });
-            end
-        });
-        (client, sockets)
-    }
-
-    fn connect(client: &Arc<Multiplexer>, id: u32) -> UnixStream {
-        let (ours, theirs) = UnixStream::pair().unwrap();
-        tokio::spawn(client.open(id, Api::Engine).relay(theirs));
-        ours
-    }
-
-    #[tokio::test]
-    async fn an_unread_stream_waits_while_another_gets_a_response_after_its_half_close() {
-        let (client, mut accepted) = session();
-        let (mut stalled, _unread) = (connect(&client, 1), accepted.recv().await.unwrap());
-        let flood = tokio::spawn(async move { stalled.write_all(&vec![0; 3 * WINDOW_BYTES]).await });
-        let (mut near, mut far) = (connect(&client, 2), accepted.recv().await.unwrap());
-        tokio::spawn(async move {
-            let mut all = Vec::new();
-            far.read_to_end(&mut all).await.unwrap();
-            far.write_all(&all).await.unwrap();
-        });
-        let (sent, mut received) = (b"abc".repeat(WINDOW_BYTES), Vec::new());
-        near.write_all(&sent).await.unwrap();
-        near.shutdown().await.unwrap();
-        near.read_to_end(&mut received).await.unwrap();
-        assert!(received == sent && !flood.is_finished());
-    }
-
-    #[tokio::test]
-    async fn a_close_and_an_error_reach_the_other_side() {
-        let (client, mut accepted) = session();
-        let (near, far) = (connect(&client, 1), accepted.recv().await.unwrap());
-        drop(near);
-        hangup(&far).await;
-        let error = client.open(2, Api::Store).opened().await.unwrap_err();
-        assert_eq!(error.to_string(), "no store");
-        assert!(client.inboxes().is_empty());
-    }
-}
+mod tests;

@@ -20,7 +20,7 @@ use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use super::OnLoss;
-use super::multiplex::{Api, Multiplexer, Stream};
+use super::multiplex::{Api, Client};
 use crate::exit::error_message;
 use crate::terminal::print_diagnostic;
 use login::{Login, Settings};
@@ -127,37 +127,36 @@ async fn refuse(requests: &mut UnboundedReceiver<Request>) {
 
 async fn serve_streams(login: Login, requests: &mut UnboundedReceiver<Request>) -> anyhow::Result<()> {
     drop(login.control);
-    let (reader, writer) = tokio::io::split(login.socket);
-    let multiplexer = Multiplexer::start(writer);
+    let (client, session) = Client::start(login.socket).await?;
+
     // The streams end with this function, so that a command that goes on does not wait on them.
     let mut relays = JoinSet::new();
     let opening = async {
-        let mut id = 0_u32;
         while let Some(request) = requests.recv().await {
             while relays.try_join_next().is_some() {}
-            id = id.wrapping_add(1);
-            relays.spawn(boxed(relay(multiplexer.open(id, request.0), request)));
+            relays.spawn(boxed(relay(client.clone(), request)));
         }
     };
     let result = tokio::select! {
-        result = multiplexer.receive(reader, |_, _| ()) => result,
+        result = session => result,
         () = opening => Ok(()),
     };
-    let is_garbled = result.is_err_and(|error| error.kind() == io::ErrorKind::InvalidData);
+
+    let is_garbled = result.is_err_and(|error| error.is_library());
     anyhow::ensure!(!is_garbled, "another program of the login writes to its output");
     login.ssh.wait().await?;
     Ok(())
 }
 
-async fn relay(mut stream: Stream, (api, response): Request) {
-    // The login has shown that the engine is there, so its requests save this round trip.
-    let opened = if api == Api::Store {
-        stream.opened().await
-    } else {
-        Ok(())
+async fn relay(client: Client, (api, response): Request) {
+    let opened = match client.open(api).await {
+        Ok(stream) if api == Api::Store => stream.opened().await,
+        // The login has shown that the engine is there, so its requests save this round trip.
+        result => result,
     };
-    match opened.and_then(|()| UnixStream::pair()) {
-        Ok((ours, theirs)) => {
+
+    match opened.and_then(|stream| Ok((stream, UnixStream::pair()?))) {
+        Ok((stream, (ours, theirs))) => {
             drop(response.send(Ok(theirs)));
             stream.relay(ours).await;
         }

@@ -12,14 +12,13 @@ mod routes;
 
 use std::time::Duration;
 
+use berth_wire::clock::Timestamp;
 use berth_sdk::EtcdClient;
 use berth_wire::alerts::{Alert, AlertEntry, AlertEvent};
 use berth_wire::backups::report::Problem;
 use berth_wire::message::printable;
 use berth_wire::problems::SubjectKind;
 use serde::Serialize;
-use time::OffsetDateTime;
-use time::format_description::well_known::Rfc3339;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
@@ -267,9 +266,7 @@ impl NotificationBatch {
     /// Builds the notification's JSON payload. `lost` is the number of earlier events that could not be
     /// delivered to this webhook or command.
     fn to_json_payload(&self, lost: usize) -> String {
-        let now = OffsetDateTime::now_utc();
-        let now = now.replace_nanosecond(0).unwrap_or(now);
-        let time = now.format(&Rfc3339).unwrap_or_default();
+        let time = format!("{:.0}", Timestamp::now());
         let mut lines: Vec<String> = self.events.iter().map(NotificationEvent::summary_text).collect();
         if self.more > 0 {
             lines.push(format!("and {} more", self.more));

@@ -35,6 +35,7 @@ mod services;
 mod stacks;
 mod swarm;
 mod swarm_options;
+mod unreadable;
 mod volumes;
 mod web_ui;
 
@@ -126,6 +127,7 @@ impl Api {
             .merge(secrets::routes())
             .merge(stacks::routes())
             .merge(protection::routes())
+            .merge(unreadable::routes())
             .merge(web_ui::routes())
             .merge(volumes::routes());
         Self(router.with_state(cluster))

@@ -28,7 +28,7 @@ use std::net::SocketAddrV4;
 use std::sync::Arc;
 
 use berth_https::{Report, Table};
-use berth_scheduler::State;
+use berth_scheduler::{Scope, State};
 use berth_scheduler::report::https::{https_report, route_reports};
 use berth_scheduler::services::https::ProxyStatus;
 use berth_wire::https::HttpsReport;
@@ -82,12 +82,17 @@ fn concerns_routes(old: &State, new: &State) -> bool {
         && before.secrets.ptr_eq(&after.secrets)
         && before.secret_data.ptr_eq(&after.secret_data);
     let may_have_routes = after.lock.is_some() || is_being_restored(old);
-    !before.all.ptr_eq(&after.all) || !is_same && may_have_routes
+    !before.all.ptr_eq(&after.all) || old.unreadable != new.unreadable || !is_same && may_have_routes
 }
 
 /// Whether some host may yet write back a service that a restored store lacks.
 fn is_being_restored(state: &State) -> bool {
     state.restored.keys().any(|host| state.hosts.contains_key(host))
+}
+
+/// Whether a route may exist although the state does not show it.
+fn may_lack_routes(state: &State) -> bool {
+    is_being_restored(state) || state.is_held(Scope::Owners)
 }
 
 impl HttpsAgent {

@@ -7,6 +7,7 @@ pub(crate) mod stats;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use berth_wire::duration;
 use berth_engine::{
     Attachment, Container, ContainerPaths, Health, NetworkState, SHORT_ID_LEN, Status, clock, find_pseudo_network,
 };
@@ -17,7 +18,6 @@ use berth_wire::docker::{
 };
 use berth_wire::maps::CollectMap as _;
 
-use crate::ago;
 
 pub(crate) use execs::exec_inspect;
 pub(crate) use mounts::mount_points;
@@ -142,7 +142,7 @@ fn container_state(container: &Container) -> ContainerState {
 
 /// `Status` of a list row, such as `Up 5 minutes`.
 pub(crate) fn status_text(container: &Container, now: i64) -> String {
-    let ago = |since: i64| ago::human_duration((now - since).max(0) / clock::NANOS_PER_SECOND);
+    let ago = |since: i64| duration::like_docker((now - since).max(0) / clock::NANOS_PER_SECOND);
     let run = &container.run;
     match run.status {
         Status::Created => "Created".to_owned(),

@@ -2,7 +2,6 @@
 //! behind the engine's handle.
 #![forbid(unsafe_code)]
 
-mod ago;
 mod config;
 mod daemon;
 mod documents;

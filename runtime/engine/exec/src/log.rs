@@ -7,7 +7,7 @@ use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use berth_wire::clock::date_from_unix_days;
+use berth_wire::clock::Timestamp;
 
 pub(crate) use count::LineCount;
 pub use count::{count_lines, count_newlines, lines_in_earlier_files};
@@ -18,8 +18,6 @@ const MAX_LINE_BYTES: usize = 16 * 1024;
 
 /// Maximum continuation bytes in a UTF-8 character.
 const MAX_UTF8_CONTINUATION_BYTES: usize = 3;
-
-const SECONDS_PER_DAY: u64 = 86_400;
 
 /// Stdout or stderr.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -150,17 +148,7 @@ pub(crate) fn time_from_unix_nanos(nanos: u64) -> SystemTime {
 
 /// Formats as RFC 3339 in UTC, without trailing zeros in the fractional seconds.
 pub(crate) fn format_rfc3339(time: SystemTime) -> String {
-    let since = time.duration_since(UNIX_EPOCH).unwrap_or_default();
-    let (seconds, nanos) = (since.as_secs(), since.subsec_nanos());
-    let (year, month, day) = date_from_unix_days(seconds / SECONDS_PER_DAY);
-    let of_day = seconds % SECONDS_PER_DAY;
-    let (hour, minute, second) = (of_day / 3600, of_day / 60 % 60, of_day % 60);
-    let mut text = format!("{year:04}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}");
-    if nanos > 0 {
-        text.push_str(format!(".{nanos:09}").trim_end_matches('0'));
-    }
-    text.push('Z');
-    text
+    Timestamp::try_from(time).unwrap_or_default().to_string()
 }
 
 #[cfg(test)]

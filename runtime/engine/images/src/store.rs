@@ -54,10 +54,6 @@ pub use removal::{ContainerUsingImage, RemoveImageOptions, RemovedImageItem};
 /// The current on-disk format marker.
 const FORMAT_MARKER: &str = "berth images 2\n";
 
-/// Version marker of the image store's previous on-disk format, which is still readable. That format has no
-/// manifests, layer archives or digest references.
-const FORMAT_MARKER_V1: &str = "berth images 1\n";
-
 /// Directory name of the init layer, which adds standard mount points on top of every image. Change the name
 /// whenever the layer's content changes.
 const INIT_LAYER_DIR: &str = "init-1";
@@ -177,7 +173,7 @@ impl ImageStore {
     pub fn with_limits(root: &Path, limits: ArchiveLimits) -> Result<Self, ImageError> {
         let failed = || ImageError::io(format!("image directory {root:?}"));
         create_directory(root, PRIVATE_DIR_MODE).map_err(failed())?;
-        files::check_format(root, FORMAT_MARKER, FORMAT_MARKER_V1)?;
+        files::check_format(root, FORMAT_MARKER)?;
         erase(&root.join("tmp")).map_err(failed())?;
         for name in ["tmp", "configs", "layers", "manifests", "partial"] {
             create_directory(&root.join(name), PRIVATE_DIR_MODE).map_err(failed())?;

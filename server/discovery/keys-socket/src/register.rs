@@ -211,7 +211,7 @@ fn state_if_automatic(caller: &Caller, port: ServicePort<'_>) -> Option<Instance
 /// What lets a container register under a name that it lacks.
 pub(crate) fn name_advice(container: &CallingContainer, service: &str) -> String {
     if container.service_names.is_empty() {
-        "an older version created it: recreate it".to_owned()
+        "it was created without names to register: recreate it".to_owned()
     } else if is_service_name(service) {
         format!("add the label berth.keys.register={service}")
     } else {

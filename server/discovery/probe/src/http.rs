@@ -4,12 +4,16 @@ use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
+use http::StatusCode;
+use hyper::client::conn::http1;
+use hyper_util::rt::TokioIo;
+use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
+use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader};
 use tokio::time::timeout;
 
-use crate::{Options, is_valid_header, is_valid_method, is_valid_path};
+use crate::{Options, is_valid_path};
 
-/// Size limit of the HTTP status line.
+/// Size limit of the HTTP status line. A longer one is cut.
 const MAX_STATUS_LINE_BYTES: usize = 4096;
 
 /// Maximum bytes of an HTTP probe's response to read and discard after the status line, so that the server
@@ -25,36 +29,33 @@ const RESERVED_HEADERS: [&str; 5] = ["Host", "Connection", "Content-Length", "Tr
 /// Sent unless the options have a header of that name.
 const DEFAULT_HEADERS: [(&str, &str); 2] = [("User-Agent", "berth"), ("Accept", "*/*")];
 
+/// Valid in a probe's path, but not in a URI.
+const ESCAPED: &AsciiSet = &CONTROLS.add(b'"').add(b'<').add(b'>').add(b'`');
+
 /// The whole request; `None` if one of its parts would not stay in its line.
-fn render(address: SocketAddr, path: &str, options: Options<'_>) -> Option<String> {
-    let (method, host, length) = (options.method(), options.host(address), options.body.len().to_string());
+fn build_request(address: SocketAddr, path: &str, options: Options<'_>) -> Option<http::Request<String>> {
     let given = options
         .headers
         .iter()
         .map(|(name, value)| (name.as_str(), value.as_str()));
     let is_given = |name: &str| given.clone().any(|(other, _)| other.eq_ignore_ascii_case(name));
     let is_reserved = |name: &str| RESERVED_HEADERS.iter().any(|other| other.eq_ignore_ascii_case(name));
+    let defaults = DEFAULT_HEADERS.into_iter().filter(|(name, _)| !is_given(name));
 
-    let mut headers = vec![("Host", host.as_str())];
-    headers.extend(DEFAULT_HEADERS.into_iter().filter(|(name, _)| !is_given(name)));
-    headers.extend(given.clone().filter(|(name, _)| !is_reserved(name)));
+    let mut request = http::Request::builder()
+        .method(options.method())
+        .uri(utf8_percent_encode(path, ESCAPED).to_string())
+        .header("Host", options.host(address));
+    for (name, value) in defaults.chain(given.clone().filter(|(name, _)| !is_reserved(name))) {
+        request = request.header(name, value);
+    }
     // Some servers respond with 411 to these methods without a length.
-    if !options.body.is_empty() || matches!(method, "POST" | "PUT" | "PATCH") {
-        headers.push(("Content-Length", &length));
-    }
-    headers.push(("Connection", "close"));
-
-    let has_valid_headers = headers.iter().all(|(name, value)| is_valid_header(name, value));
-    if !has_valid_headers || !is_valid_method(method) || !is_valid_path(path) {
-        return None;
+    if !options.body.is_empty() || matches!(options.method(), "POST" | "PUT" | "PATCH") {
+        request = request.header("Content-Length", options.body.len());
     }
 
-    let mut request = format!("{method} {path} HTTP/1.1\r\n");
-    for (name, value) in headers {
-        request.extend([name, ": ", value, "\r\n"]);
-    }
-    request.extend(["\r\n", options.body]);
-    Some(request)
+    let request = request.header("Connection", "close").body(options.body.to_owned());
+    request.ok().filter(|_| is_valid_path(path))
 }
 
 /// Returns the status, and its line or else the failure.
@@ -64,27 +65,21 @@ pub(crate) async fn check(
     is_secure: bool,
     options: Options<'_>,
 ) -> (Option<u16>, Result<String, String>) {
-    let Some(request) = render(address, path, options) else {
+    let Some(request) = build_request(address, path, options) else {
         return (None, Err("the method, the path or a header is invalid".to_owned()));
     };
 
     let exchange = async {
         let mut stream = crate::connect(address, is_secure.then_some("http/1.1"), options).await?;
-        stream.write_all(request.as_bytes()).await?;
-        stream.flush().await?;
-        let line = read_status_line(&mut stream).await?;
+        let response = send(&mut stream, request).await?;
         let rest = async { tokio::io::copy(&mut stream.take(MAX_DRAIN_BYTES), &mut tokio::io::sink()).await };
         // Ignore errors while discarding the rest of the response: the health probe needs only the status line.
         drop(timeout(DRAIN_TIMEOUT, rest).await);
-        Ok::<_, io::Error>(line)
+        Ok::<_, io::Error>(response)
     };
-    let line = match exchange.await {
-        Ok(line) => line,
+    let (status, line) = match exchange.await {
+        Ok((status, line)) => (status.as_u16(), line),
         Err(error) => return (None, Err(error.to_string())),
-    };
-    let status = line.strip_prefix("HTTP/1.").and_then(|rest| rest.split(' ').nth(1));
-    let Some(status) = status.and_then(|status| status.parse::<u16>().ok()) else {
-        return (None, Err("the response is not HTTP".to_owned()));
     };
 
     // The output is published, and a server may quote the request in its reason phrase.
@@ -98,29 +93,53 @@ pub(crate) async fn check(
     (Some(status), if is_healthy { Ok(line) } else { Err(line) })
 }
 
-async fn read_status_line(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<String> {
+/// Returns the response's status and first line.
+///
+/// hyper gets only that line, and only once it has begun the request. Otherwise it would reject health endpoints such
+/// as `echo HTTP/1.1 200 OK | nc -l`, which respond before they read, and never end their headers.
+async fn send(
+    stream: impl AsyncRead + AsyncWrite + Unpin,
+    request: http::Request<String>,
+) -> io::Result<(StatusCode, String)> {
+    let (reader, writer) = tokio::io::split(stream);
+    let (head, mut head_writer) = tokio::io::duplex(MAX_STATUS_LINE_BYTES);
+    let transport = TokioIo::new(tokio::io::join(head, writer));
+    let handshake = http1::Builder::new().title_case_headers(true).handshake(transport);
+    let (mut sender, connection) = handshake.await.map_err(io::Error::other)?;
+
+    let response = sender.send_request(request);
+    let receiving = async move {
+        let line = read_status_line(reader).await?;
+        // If hyper has given up, the response has its error.
+        drop(head_writer.write_all(format!("{line}\r\n\r\n").as_bytes()).await);
+        drop(head_writer);
+
+        let response = response.await.map_err(|_| io::Error::other("the response is not HTTP"))?;
+        Ok((response.status(), line))
+    };
+
+    // The connection comes first, so that it takes the request before there is a response.
+    let (_, response) = tokio::join!(biased; connection, receiving);
+    response
+}
+
+async fn read_status_line(stream: impl AsyncRead + Unpin) -> io::Result<String> {
     let mut line = Vec::new();
-    let mut chunk = [0; 512];
-    while line.len() < MAX_STATUS_LINE_BYTES {
-        let count = stream.read(&mut chunk).await?;
-        line.extend_from_slice(&chunk[..count]);
-        if let Some(end) = line.iter().position(|byte| *byte == b'\n') {
-            line.truncate(end);
-            break;
-        }
-        if count == 0 {
-            break;
-        }
-    }
-    Ok(String::from_utf8_lossy(&line).trim().to_owned())
+    let mut limited = BufReader::new(stream.take(MAX_STATUS_LINE_BYTES as u64));
+    limited.read_until(b'\n', &mut line).await?;
+    Ok(String::from_utf8_lossy(&line).trim().replace(char::is_control, " "))
 }
 
 #[cfg(test)]
 mod tests {
+    use std::net::{IpAddr, Ipv4Addr};
+
     use tokio::net::TcpListener;
 
     use super::*;
     use crate::{Request, probe, probe_with};
+
+    const ADDRESS: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 80);
 
     /// Probes a one-shot server that sends `response`.
     async fn probe_with_response(response: &'static [u8]) -> Result<String, String> {
@@ -153,6 +172,13 @@ mod tests {
             ),
             (b"HTTP/1.1 503 Busy\r\n\r\n", Err("HTTP/1.1 503 Busy")),
             (b"HTTP/1.1 404 Not Found\n\n", Err("HTTP/1.1 404 Not Found")),
+            (b"HTTP/1.1 200 OK", Ok("HTTP/1.1 200 OK")),
+            (b"HTTP/1.1 200 OK\r\nContent-Le", Ok("HTTP/1.1 200 OK")),
+            (b"HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\ncut", Ok("HTTP/1.1 200 OK")),
+            (b"HTTP/1.1 200 OK\r\nContent-Length: many\r\n\r\n", Ok("HTTP/1.1 200 OK")),
+            (b" HTTP/1.0 200 OK\nno header\n", Ok("HTTP/1.0 200 OK")),
+            (b"HTTP/1.1 200 \xfc\0ber\n", Ok("HTTP/1.1 200 \u{fffd} ber")),
+            (b"HTTP/1.1 103 Early Hints\r\n\r\nHTTP/1.1 500 No\r\n\r\n", Err("the response is not HTTP")),
             (b"SSH-2.0-x\r\n", Err("the response is not HTTP")),
             (b"", Err("the response is not HTTP")),
             (&[b'x'; 2 * MAX_STATUS_LINE_BYTES], Err("the response is not HTTP")),
@@ -163,6 +189,54 @@ mod tests {
         }
     }
 
+    #[tokio::test]
+    async fn a_server_may_respond_at_once_and_never_finish() {
+        for rest in ["", "\r\nan endless body"] {
+            let (near, mut far) = tokio::io::duplex(1024);
+            far.write_all(b"HTTP/1.1 200 OK\r\n").await.unwrap();
+            far.write_all(rest.as_bytes()).await.unwrap();
+
+            let request = build_request(ADDRESS, "/", Options::default()).unwrap();
+            assert_eq!(send(near, request).await.unwrap().0, StatusCode::OK);
+        }
+    }
+
+    #[tokio::test]
+    async fn an_endless_body_is_cut_off() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap();
+        let server = async {
+            let (mut stream, _) = listener.accept().await.unwrap();
+            let mut response = b"HTTP/1.0 200 OK\r\n\r\n".chain(tokio::io::repeat(b'x'));
+            tokio::io::copy(&mut response, &mut stream).await.unwrap_err();
+        };
+
+        let ((), (status, _)) = tokio::join!(server, check(address, "/", false, Options::default()));
+        assert_eq!(status, Some(200));
+    }
+
+    /// What a server receives.
+    async fn render(path: &str, options: Options<'_>) -> Option<String> {
+        let (near, mut far) = tokio::io::duplex(1024);
+        far.write_all(b"HTTP/1.1 200 OK\r\n").await.unwrap();
+        send(near, build_request(ADDRESS, path, options)?).await.unwrap();
+
+        let mut request = String::new();
+        far.read_to_string(&mut request).await.unwrap();
+        Some(request)
+    }
+
+    #[tokio::test]
+    async fn every_valid_path_is_sent() {
+        for byte in b'!'..=b'~' {
+            let path = format!("/{0}?{0}", char::from(byte));
+            assert!(render(&path, Options::default()).await.is_some(), "{path}");
+        }
+
+        let request = render("//a%20b?c=<d>", Options::default()).await.unwrap();
+        assert!(request.starts_with("GET //a%20b?c=%3Cd%3E HTTP/1.1\r\n"), "{request}");
+    }
+
     fn pairs(headers: &[(&str, &str)]) -> Vec<(String, String)> {
         let pairs = headers
             .iter()
@@ -170,12 +244,11 @@ mod tests {
         pairs.collect()
     }
 
-    #[test]
-    fn a_request_has_what_the_options_say_and_its_own_framing() {
-        let address = SocketAddr::from(([127, 0, 0, 1], 80));
+    #[tokio::test]
+    async fn a_request_has_what_the_options_say_and_its_own_framing() {
         let defaults = "Host: 127.0.0.1:80\r\nUser-Agent: berth\r\nAccept: */*\r\n";
         assert_eq!(
-            render(address, "/", Options::default()).unwrap(),
+            render("/", Options::default()).await.unwrap(),
             format!("GET / HTTP/1.1\r\n{defaults}Connection: close\r\n\r\n")
         );
         let post = Options {
@@ -183,7 +256,7 @@ mod tests {
             ..Options::default()
         };
         assert_eq!(
-            render(address, "/", post).unwrap(),
+            render("/", post).await.unwrap(),
             format!("POST / HTTP/1.1\r\n{defaults}Content-Length: 0\r\nConnection: close\r\n\r\n")
         );
 
@@ -202,46 +275,34 @@ mod tests {
             ..post
         };
         assert_eq!(
-            render(address, "/", options).unwrap(),
-            "POST / HTTP/1.1\r\nHost: api\r\nUser-Agent: berth\r\naccept: a\r\nX-A: 1\r\nX-A: 2\r\n\
+            render("/", options).await.unwrap(),
+            "POST / HTTP/1.1\r\nHost: api\r\nUser-Agent: berth\r\nAccept: a\r\nX-A: 1\r\nX-A: 2\r\n\
              Content-Length: 2\r\nConnection: close\r\n\r\né"
         );
 
         for header in [("a", "b\r\nc: d"), ("a", "b\n"), ("a", "\0"), ("a: b", "c"), ("", "c")] {
             let headers = pairs(&[header]);
             assert_eq!(
-                render(
-                    address,
-                    "/",
-                    Options {
+                render("/", Options {
                         headers: &headers,
                         ..post
-                    }
-                ),
+                    }).await,
                 None,
                 "{header:?}"
             );
         }
         assert_eq!(
-            render(
-                address,
-                "/",
-                Options {
+            render("/", Options {
                     host: Some("a\nb"),
                     ..post
-                }
-            ),
+                }).await,
             None
         );
         assert_eq!(
-            render(
-                address,
-                "/",
-                Options {
+            render("/", Options {
                     method: Some("GET /a"),
                     ..post
-                }
-            ),
+                }).await,
             None
         );
     }

@@ -139,9 +139,8 @@ impl Put {
 }
 
 impl Kind {
-    /// The command's feature level: the peer protocol version that introduced it. A member with an older
-    /// version would exit on this log entry, so the command is proposed only when all members are known to
-    /// support it. Its commit therefore proves that they do.
+    /// The command's feature level: the peer protocol version that introduced it. Snapshots record the
+    /// highest one that has been committed.
     pub fn feature_level(&self) -> u16 {
         let is_leased = self.single_put().is_some_and(|put| put.lease.is_some());
         if let Kind::V3(command) = self {

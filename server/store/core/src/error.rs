@@ -58,8 +58,6 @@ pub mod code {
     pub const RAFT_INTERNAL: u16 = 300;
     /// There is no leader.
     pub const LEADER_ELECTION: u16 = 301;
-    /// A member's version does not support the request and would exit on applying it. Not part of etcd's API.
-    pub const UNSUPPORTED_BY_MEMBER: u16 = 302;
     /// etcd's error for a watch that was closed because the store's state was replaced during recovery. Berth
     /// never returns it.
     pub const WATCHER_CLEARED: u16 = 400;
@@ -98,7 +96,6 @@ pub fn message(code: u16) -> &'static str {
 
         300 => "Raft Internal Error",
         301 => "During Leader Election",
-        302 => "A member does not know the request",
 
         400 => "watcher is cleared due to etcd recovery",
         401 => "The event in requested index is outdated and cleared",

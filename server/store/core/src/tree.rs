@@ -42,7 +42,7 @@ impl Node {
             None => mix(hash, 0),
         };
         hash = mix_optional(mix(mix(hash, self.created), self.modified), self.deadline);
-        // Mix in the lease only if there is one, so that other nodes hash the same as in older Berth versions.
+        // Mix in the lease only if there is one, since stored digests depend on that.
         self.lease.map_or(hash, |lease| mix(hash, lease.get()))
     }
 }

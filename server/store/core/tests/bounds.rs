@@ -202,7 +202,7 @@ fn a_shortened_history_survives_snapshots_and_grows_back() {
     for _ in 0..MAX_HISTORY_EVENTS {
         set_key(&mut store, "/b", b"1");
     }
-    assert_eq!(version(&store), 1, "older releases can read it again");
+    assert_eq!(version(&store), 1);
 }
 
 #[test]

@@ -15,9 +15,9 @@ use crate::backup::MAX_CONCURRENT_BACKUPS;
 use crate::budget::{MEMORY_WAIT_TIMEOUT, Permit, Pool};
 use crate::config::{HostInfoHandler, LogLevelCallback, NodeConfig};
 use crate::handle::{AdmissionError, Handle};
-use crate::keys_render;
 use crate::member_health::Health;
 use crate::token_expiry::TokenExpiry;
+use berth_wire::clock::{Timestamp, at_millisecond};
 use berth_access::{LocalUsers, WebPages};
 use berth_replica::Role;
 use berth_tls::CertificateExpiry;
@@ -46,7 +46,7 @@ pub(crate) struct AppState {
     pub(crate) name: String,
     pub(crate) member_id: String,
     pub(crate) cluster_id: HeaderValue,
-    pub(crate) started: time::OffsetDateTime,
+    pub(crate) started: Timestamp,
     pub(crate) web_pages: WebPages,
     pub(crate) local_users: Option<Arc<LocalUsers>>,
     pub(crate) set_log_level: Option<LogLevelCallback>,
@@ -114,7 +114,7 @@ impl AppState {
             local_users: config.local_users.clone(),
             set_log_level: config.set_log_level.clone(),
             extra_metrics: config.extra_metrics,
-            started: keys_render::datetime_from_ms(crate::clock::unix_time_ms()),
+            started: at_millisecond(crate::clock::unix_time_ms()),
             extensive_metrics: config.extensive_metrics,
             enable_v2: config.enable_v2,
             enable_grpc_gateway: config.enable_grpc_gateway,

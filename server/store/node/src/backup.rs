@@ -72,7 +72,7 @@ pub struct BackupHeader {
     /// The number of v3 keys.
     #[serde(default)]
     pub v3_keys: u64,
-    /// The v3 revision: 1 if v3 was never written to, and 0 in a backup from an earlier Berth version.
+    /// The v3 revision: 1 if v3 was never written to, and 0 if the file does not say.
     #[serde(default)]
     pub revision: i64,
     /// When the backup was taken, in Unix seconds.
@@ -82,9 +82,6 @@ pub struct BackupHeader {
     /// Whether the container cluster's records in the backup are encrypted.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub encrypted: bool,
-    /// A host that still runs an old Berth version, because of which the cluster records are not encrypted.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub outdated_host: Option<String>,
 }
 
 /// Why a backup is invalid.

@@ -211,7 +211,7 @@ impl Client {
         let is_valid = !entry.is_empty() && !entry.contains(',') && KeysLabels::parse([(&label, &entry)], "").is_ok();
         let advice = match scope.write.first() {
             _ if is_reserved(key) => format!("{RESERVED_DIRECTORY} is reserved"),
-            None => "an older version created it: recreate it".to_owned(),
+            None => "it was created without keys of its own: recreate it".to_owned(),
             Some(own) if is_valid => format!("add the label {label}={entry} (its own keys are in {own})"),
             Some(own) => format!("add the label {label}=/DIRECTORY/ (its own keys are in {own})"),
         };

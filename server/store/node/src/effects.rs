@@ -202,7 +202,6 @@ impl Effects {
         let before = self.shared.published.swap(Arc::new(PublishedState {
             view: replica.view(),
             status,
-            level: replica.feature_level(),
             times: self.times.offsets,
         }));
         free_store_after_mass_delete(&before.view, &self.shared);
@@ -237,7 +236,6 @@ impl Effects {
             self.shared.published.swap(Arc::new(PublishedState {
                 view: published.view.clone(),
                 status: published.status,
-                level: published.level,
                 times: *times,
             }));
         }

@@ -184,7 +184,6 @@ impl EventLoop {
         let published = PublishedState {
             view: replica.view(),
             status: replica.status(),
-            level: replica.feature_level(),
             times: ClockOffsets::new(replica.store().cluster_ms(), clock.now()),
         };
         let shared = Arc::new(SharedNodeState::new(published, setup.clients));

@@ -127,14 +127,6 @@ impl Handle {
         }
     }
 
-    /// Names a member whose Berth version may not support this command and could crash on it. If there is
-    /// one, the command must not be proposed.
-    pub(crate) fn incompatible_member(&self, kind: &Kind) -> Option<String> {
-        let confirmed_level = self.shared.published.load().level;
-        self.cluster
-            .member_below_feature_level(kind.feature_level(), confirmed_level)
-    }
-
     /// Waits until local reads see every write that any member acknowledged before this call.
     pub(crate) async fn quorum_read(&self) -> Result<Result<(), ReplyError>, AdmissionError> {
         // A sole voter needs no quorum round trip: it makes each write visible to readers before acknowledging it.

@@ -2,18 +2,18 @@
 //! visible only to root, and those in other containers not at all.
 
 use std::fs;
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
-/// The `LISTEN` state code in `/proc/net/tcp`.
-const TCP_LISTEN: &str = "0A";
+use berth_wire::tcp_table::{self, State};
 
 /// The process that listens at an address, as `process 123 (berth)`.
 pub(crate) fn process_listening_on(address: SocketAddr) -> Option<String> {
     let tables = ["/proc/net/tcp", "/proc/net/tcp6"].map(|table| fs::read_to_string(table).unwrap_or_default());
-    let mut lines = tables.iter().flat_map(|table| table.lines().skip(1));
-    let socket = lines.find_map(|line| conflicting_socket(line, address))?;
-    let name = format!("socket:[{socket}]");
+    let mut sockets = tables.iter().flat_map(|table| tcp_table::parse(table));
+    let socket = sockets.find(|socket| socket.state == State::Listen && conflicts(socket.local, address))?;
+
+    let name = format!("socket:[{}]", socket.inode);
     find_process(None, |open| open.as_os_str() == name.as_str())
 }
 
@@ -23,27 +23,10 @@ pub(crate) fn process_with_file_open(path: &Path) -> Option<String> {
     find_process(Some(std::process::id()), |open| open == path)
 }
 
-/// The socket inode of a `/proc/net/tcp` line, if it is a listener that conflicts with `address`.
-fn conflicting_socket(line: &str, address: SocketAddr) -> Option<&str> {
-    let fields: Vec<&str> = line.split_whitespace().collect();
-    let (ip, port) = fields.get(1)?.split_once(':')?;
-    let is_wildcard = ip.bytes().all(|digit| digit == b'0') || address.ip().is_unspecified();
-    let conflicts = u16::from_str_radix(port, 16) == Ok(address.port())
-        && fields.get(3) == Some(&TCP_LISTEN)
-        && (is_wildcard || ip == proc_net_hex(address.ip()));
-    fields.get(9).copied().filter(|_| conflicts)
-}
-
-/// Formats an IP address as in `/proc/net/tcp`: 32-bit hex groups in native byte order.
-fn proc_net_hex(address: IpAddr) -> String {
-    let bytes = match address {
-        IpAddr::V4(address) => address.octets().to_vec(),
-        IpAddr::V6(address) => address.octets().to_vec(),
-    };
-    let groups = bytes.as_chunks::<4>().0.iter();
-    groups
-        .map(|group| format!("{:08X}", u32::from_ne_bytes(*group)))
-        .collect()
+/// Whether only one socket can listen at these two addresses.
+fn conflicts(one: SocketAddr, other: SocketAddr) -> bool {
+    let is_wildcard = one.ip().is_unspecified() || other.ip().is_unspecified();
+    one.port() == other.port() && (is_wildcard || one.ip() == other.ip().to_canonical())
 }
 
 /// The first process, other than `exclude_pid`, with a matching open file.

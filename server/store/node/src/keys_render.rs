@@ -2,11 +2,10 @@
 
 use crate::clock::ClockOffsets;
 use crate::json;
+use berth_wire::clock::{at_millisecond, write_rfc3339};
 use berth_store::{Action, Event, Key, NodeView, Position, StoreError};
 use berth_wire::message::Message;
 use std::sync::Arc;
-use time::OffsetDateTime;
-use time::format_description::well_known::Rfc3339;
 
 /// Estimated size of a small response, excluding values.
 const BASE_CAPACITY: usize = 256;
@@ -187,11 +186,6 @@ pub(crate) fn write_values(out: &mut Vec<u8>, message: &Message) {
     }
 }
 
-/// Converts Unix milliseconds to a date and time.
-pub(crate) fn datetime_from_ms(wall_ms: i64) -> OffsetDateTime {
-    OffsetDateTime::from_unix_timestamp_nanos(i128::from(wall_ms) * 1_000_000).unwrap_or(OffsetDateTime::UNIX_EPOCH)
-}
-
 fn write_action(out: &mut Vec<u8>, action: &str) {
     out.extend_from_slice(br#"{"action":""#);
     out.extend_from_slice(action.as_bytes());
@@ -255,8 +249,9 @@ impl<'a> RenderedNode<'a> {
 
         if let Some(wall_ms) = self.expiration {
             name(out, "expiration");
-            let text = datetime_from_ms(wall_ms).format(&Rfc3339).unwrap_or_default();
-            json::write_string(out, text.as_bytes());
+            out.push(b'"');
+            write_rfc3339(out, at_millisecond(wall_ms));
+            out.push(b'"');
         }
         if let Some(ttl) = self.ttl {
             name(out, "ttl");

@@ -75,14 +75,6 @@ pub(crate) struct Timeouts {
     pub(crate) election_ms: u64,
 }
 
-/// The data from a peer's latest handshake.
-#[derive(Debug)]
-struct PeerHandshake {
-    member: Member,
-    /// The negotiated protocol version.
-    version: u16,
-}
-
 /// Cluster state shared by the event loop, peer connections and HTTP handlers.
 #[derive(Debug)]
 pub(crate) struct Cluster {
@@ -106,8 +98,8 @@ pub(crate) struct Cluster {
     released: Mutex<BTreeSet<u64>>,
     /// Limits concurrent membership changes being forwarded to the leader.
     change_permits: Semaphore,
-    /// Each peer's self-reported attributes and protocol version.
-    handshakes: Mutex<BTreeMap<u64, PeerHandshake>>,
+    /// Each peer's self-reported attributes.
+    handshakes: Mutex<BTreeMap<u64, Member>>,
     /// Alternative URLs for unreachable members, obtained from other peers.
     discovered_urls: Mutex<BTreeMap<u64, Vec<String>>>,
     known_peers: KnownPeers,
@@ -216,8 +208,8 @@ impl Cluster {
         let handshakes = locked(&self.handshakes);
         for member in members.iter_mut().filter(|member| member.client_urls.is_empty()) {
             if let Some(reported) = handshakes.get(&member.id) {
-                member.name.clone_from(&reported.member.name);
-                member.client_urls.clone_from(&reported.member.client_urls);
+                member.name.clone_from(&reported.name);
+                member.client_urls.clone_from(&reported.client_urls);
             }
         }
         members
@@ -240,7 +232,7 @@ impl Cluster {
         } else {
             self.members()
         };
-        let heard_urls = |id| Some(locked(&self.handshakes).get(&id)?.member.peer_urls.clone());
+        let heard_urls = |id| Some(locked(&self.handshakes).get(&id)?.peer_urls.clone());
         let known = members.into_iter().map(|member| MemberInfo {
             heard_urls: heard_urls(member.id)
                 .filter(|_| self.dynamic_addresses)
@@ -286,10 +278,10 @@ impl Cluster {
         let mut urls = self
             .fill_attributes(membership.members.get(&id).unwrap_or(&bare))
             .peer_urls;
-        if let Some(handshakes) = locked(&self.handshakes).get(&id)
+        if let Some(peer) = locked(&self.handshakes).get(&id)
             && (urls.is_empty() || self.dynamic_addresses)
         {
-            let reported = &handshakes.member.peer_urls;
+            let reported = &peer.peer_urls;
             urls.retain(|url| !reported.contains(url));
             urls.splice(..0, reported.iter().cloned());
         }
@@ -334,7 +326,7 @@ impl Cluster {
     pub(crate) fn member_with_unpublished_attributes(&self) -> Option<Member> {
         let membership = self.membership.load();
         let handshakes = locked(&self.handshakes);
-        let reported = handshakes.values().map(|handshake| &handshake.member);
+        let reported = handshakes.values();
         std::iter::once(&self.local_member)
             .chain(reported)
             .find_map(|reported| {
@@ -360,7 +352,7 @@ impl Cluster {
         known: &Member,
         reported: &Member,
         membership: &Membership,
-        handshakes: &BTreeMap<u64, PeerHandshake>,
+        handshakes: &BTreeMap<u64, Member>,
     ) -> Vec<String> {
         if known.peer_urls.is_empty() {
             let configured = self.fill_attributes(known).peer_urls;
@@ -385,7 +377,7 @@ impl Cluster {
         let holder_report = if holder.id == self.local_member.id {
             Some(&self.local_member)
         } else {
-            handshakes.get(&holder.id).map(|handshake| &handshake.member)
+            handshakes.get(&holder.id)
         };
         let has_moved =
             holder_report.is_some_and(|report| !report.peer_urls.is_empty() && report.peer_urls != holder.peer_urls);
@@ -397,26 +389,6 @@ impl Cluster {
         // URL. Break the deadlock by publishing the new URL with a trailing slash, which counts as distinct and
         // frees the old URL.
         reported.peer_urls.iter().map(|url| format!("{url}/")).collect()
-    }
-
-    /// Names a member that may not support feature level (command set version) `level`. A member's level
-    /// comes from its last handshake or, without one, from `confirmed_level`, which the log proves for all
-    /// members.
-    pub(crate) fn member_below_feature_level(&self, level: u16, confirmed_level: u16) -> Option<String> {
-        let handshakes = locked(&self.handshakes);
-        let supports = |id| {
-            let version = handshakes
-                .get(&id)
-                .map_or(confirmed_level, |handshake| handshake.version);
-            id == self.identity.member || version >= level
-        };
-        let mut members = self.members().into_iter();
-        let member = members.find(|member| !supports(member.id))?;
-        Some(if member.name.is_empty() {
-            format!("{:x}", member.id)
-        } else {
-            member.name
-        })
     }
 
     /// Whether the cluster has, or started with, more than one member.
@@ -480,7 +452,6 @@ impl Cluster {
         &self,
         id: u64,
         data_dir_id: u64,
-        version: u16,
         attributes: MemberAttributes,
     ) -> Result<(), RejectReason> {
         let verified = if self.is_member(id) {
@@ -505,8 +476,7 @@ impl Cluster {
             handshakes.retain(|cached_id, _| self.is_member(*cached_id));
         }
         if handshakes.len() < MAX_CACHED_HANDSHAKES || handshakes.contains_key(&id) {
-            let member = attributes.into_member(id);
-            handshakes.insert(id, PeerHandshake { member, version });
+            handshakes.insert(id, attributes.into_member(id));
         }
         Ok(())
     }
@@ -528,7 +498,7 @@ impl Cluster {
         if self.is_removal_final(hello.from) {
             return Err(RejectReason::Removed);
         }
-        self.register_peer(hello.from, hello.birth, version, hello.about)?;
+        self.register_peer(hello.from, hello.birth, hello.about)?;
         Ok(version)
     }
 }

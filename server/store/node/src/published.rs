@@ -13,9 +13,6 @@ use tokio::runtime::{Handle, RuntimeFlavor};
 pub(crate) struct PublishedState {
     pub(crate) view: View,
     pub(crate) status: Status,
-    /// The command set version that all members are known to support, based on committed entries; see
-    /// [`berth_replica::Replica::feature_level`].
-    pub(crate) level: u16,
     pub(crate) times: ClockOffsets,
 }
 

@@ -104,7 +104,7 @@ pub struct SnapshotMetadata {
     #[prost(uint64, tag = "3")]
     pub term: u64,
     /// Berth extension: the feature level (command set version) that all members are known to support at the
-    /// snapshot's index. Older versions ignore this field.
+    /// snapshot's index.
     #[prost(uint32, tag = "100")]
     pub level: u32,
 }

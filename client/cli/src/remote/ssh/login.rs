@@ -3,7 +3,7 @@
 use std::process::{Command, Stdio};
 
 use anyhow::{Context as _, bail, ensure};
-use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
+use tokio::io::{AsyncBufRead, AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::UnixStream;
 
 use super::process::{ControlDirectory, Ssh, socket_pair};
@@ -54,6 +54,8 @@ pub(super) struct Login {
     pub(super) control: Option<ControlDirectory>,
     /// Whether the host has accepted the offer to carry several connections in this session.
     pub(super) has_streams: bool,
+    /// Why it has not, if it runs another release.
+    pub(super) mismatch: Option<String>,
 }
 
 impl Settings {
@@ -100,16 +102,19 @@ impl Settings {
         let mut limited = (&mut socket).take(MAX_GREETING_BYTES);
         while let Ok(1..) = limited.read_until(b'\n', &mut output).await {
             let has_streams = output.ends_with(ACCEPTANCE);
-            if has_streams || output.starts_with(b"HTTP/1.") {
-                return Ok(Login {
-                    ssh,
-                    socket,
-                    control,
-                    has_streams,
-                });
+            let is_engine_first = output.starts_with(b"HTTP/1.");
+            let is_ping = !has_streams && (is_engine_first || output.ends_with(b"HTTP/1.1 200 OK\r\n"));
+            let mismatch = if is_ping { read_mismatch(&mut limited).await } else { None };
+            if has_streams || is_engine_first {
+                return Ok(Login { ssh, socket, control, has_streams, mismatch });
+            }
+
+            // Only streams can follow a greeting.
+            if let Some(mismatch) = mismatch {
+                bail!(mismatch);
             }
             ensure!(
-                limited.limit() > 0 && !output.ends_with(b"HTTP/1.1 200 OK\r\n"),
+                limited.limit() > 0 && !is_ping,
                 "the login shell must print nothing, but it printed {:?}",
                 first_line(&output)
             );
@@ -124,6 +129,18 @@ impl Settings {
                 "the login printed {:?} and ended with exit code {code}",
                 first_line(&output)
             ),
+        }
+    }
+}
+
+/// Reads the headers of the engine's response to a ping. Returns a message if they name another release.
+async fn read_mismatch(response: impl AsyncBufRead + Unpin) -> Option<String> {
+    let mut lines = response.lines();
+    loop {
+        let line = lines.next_line().await.ok()?.filter(|line| !line.is_empty())?;
+        let (name, value) = line.split_once(": ")?;
+        if name.eq_ignore_ascii_case("server") {
+            return berth_upgrade::clients::mismatch_of_server(env!("CARGO_PKG_VERSION"), value);
         }
     }
 }
@@ -144,4 +161,21 @@ fn first_line(output: &[u8]) -> String {
             .next()
             .unwrap_or_default()
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_ping_shows_another_release() {
+        let own = env!("CARGO_PKG_VERSION");
+        let read = async |headers: &str| read_mismatch(headers.as_bytes()).await;
+
+        let mismatch = read("ostype: linux\r\nserver: Berth/9.9.9 (linux)\r\n\r\n").await.unwrap();
+        assert!(mismatch.contains("9.9.9") && mismatch.contains(own), "{mismatch}");
+
+        assert_eq!(read(&format!("Server: Berth/{own} (linux)\r\n\r\n")).await, None);
+        assert_eq!(read("Server: Docker/28.0.0 (linux)\r\n\r\n").await, None);
+    }
 }

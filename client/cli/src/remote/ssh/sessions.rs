@@ -4,7 +4,7 @@ use std::os::fd::OwnedFd;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Context as _, ensure};
+use anyhow::{Context as _, bail, ensure};
 use berth_futures::boxed;
 use berth_wire::message;
 use berth_wire::message::MessageError;
@@ -35,6 +35,8 @@ type Slot = Vec<String>;
 
 struct Pool {
     settings: Settings,
+    /// See [`Login::mismatch`].
+    mismatch: Option<String>,
     free: Mutex<UnboundedReceiver<Slot>>,
     returns: UnboundedSender<Slot>,
 }
@@ -48,6 +50,7 @@ pub(super) async fn serve(
     let (returns, free) = unbounded_channel();
     let pool = Arc::new(Pool {
         settings,
+        mismatch: login.mismatch.clone(),
         free: Mutex::new(free),
         returns,
     });
@@ -124,13 +127,16 @@ impl Pool {
         let status = Ssh::start(&self.settings.arguments(options), socket.try_clone()?)?
             .wait()
             .await?;
-        ensure!(
-            status.code() != Some(SSH_ERROR),
-            MessageError(message!(
-                "ssh cannot forward to its store. Allow TCP forwarding there, or use a grant: {}",
-                remedies::grant()
-            ))
-        );
-        Ok(())
+        if status.code() != Some(SSH_ERROR) {
+            return Ok(());
+        }
+
+        if let Some(mismatch) = &self.mismatch {
+            bail!("ssh cannot forward to its store: {mismatch}");
+        }
+        bail!(MessageError(message!(
+            "ssh cannot forward to its store. Let the key run Berth's dial-stdio, or use a grant: {}",
+            remedies::grant()
+        )))
     }
 }

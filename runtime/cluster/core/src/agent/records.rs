@@ -283,10 +283,9 @@ impl ContainerRecords {
     pub(super) fn publish_fencing_conditions(&self, state: &State) {
         let of = |(id, record): (&ContainerId, &ContainerRecord)| {
             let placement = self.placement(record);
-            (
-                id.to_string(),
-                (!is_superseded(state, id, &placement)).then(|| placement_precondition(id, &placement)),
-            )
+            let condition = placement_precondition(id, &placement);
+            let condition = state.while_unreadable(&condition.key).unwrap_or(condition);
+            (id.to_string(), (!is_superseded(state, id, &placement)).then_some(condition))
         };
         let fences: FencingConditions = self.lock_all().iter().map(of).collect_map();
         self.replace_fences(|sources| &mut sources.containers, fences);

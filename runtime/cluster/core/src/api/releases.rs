@@ -175,6 +175,6 @@ async fn restore_service(
     };
     joined.store.commit_guarded(&decide).await?;
     let view = joined.store.snapshot();
-    let id = view.services.find(&name)?.id.to_string();
+    let id = view.find_service(&name)?.id.to_string();
     json_response(&ReturnedService { id })
 }

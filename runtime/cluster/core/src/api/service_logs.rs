@@ -105,7 +105,7 @@ async fn service_logs(
     headers: HeaderMap,
 ) -> Result<Response, ClusterError> {
     let view = joined.store.services_view().await?;
-    let service = view.services.find(&reference)?;
+    let service = view.find_service(&reference)?;
     let is_raw = has_tty(&view, &service.current.revision);
     respond(&joined, Subject::Service(service.id.clone()), &query, &headers, is_raw)
 }

@@ -84,7 +84,7 @@ async fn inspect(
     Query(query): Query<ReadQuery>,
 ) -> ApiResult {
     let view = joined.store.services_view().await?;
-    let service = view.services.find(&reference)?;
+    let service = view.find_service(&reference)?;
     let mut document = docker::service_document(&view, service, query.insert_defaults.0);
 
     // Clients compare networks by their IDs, as in `service update --network-rm host`.
@@ -249,7 +249,7 @@ async fn start(InCluster(joined): InCluster, Path(reference): Path<String>) -> A
 
 async fn find_id(joined: &JoinedHost, reference: &str) -> Result<ServiceId, ClusterError> {
     let view = joined.store.services_view().await?;
-    Ok(view.services.find(reference)?.id.clone())
+    Ok(view.find_service(reference)?.id.clone())
 }
 
 fn new_service_id() -> Result<ServiceId, ClusterError> {

@@ -13,6 +13,7 @@ mod timeline;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use berth_wire::duration;
 use berth_history::{DAY_SECONDS, Days, Launch, Record};
 use berth_scheduler::problems::is_disk_full;
 use berth_wire::history::{Entry, EntryKind};
@@ -189,7 +190,7 @@ fn problem_began(prefix: &str, problem: &Problem, time: i64) -> Entry {
 /// The end that belongs to an entry of [`problem_began`]. It is never before that, whatever the clock did.
 fn problem_ended(began: &Entry, time: i64) -> Entry {
     let (id, time) = (format!("{}/ended", began.id), time.max(began.time));
-    let text = format!("ended after {}: {}", duration_text(time - began.time), began.text);
+    let text = format!("ended after {}: {}", duration::rough(time - began.time), began.text);
     Entry {
         problem: began.problem,
         ..new_entry(id, time, EntryKind::ProblemEnded, began.subject.clone(), text)
@@ -201,11 +202,3 @@ fn beginning_id(entry: &Entry) -> Option<&str> {
     entry.problem.and(entry.id.strip_suffix("/ended"))
 }
 
-fn duration_text(seconds: i64) -> String {
-    match seconds {
-        ..120 => format!("{} s", seconds.max(0)),
-        120..7_200 => format!("{} min", seconds / 60),
-        7_200..172_800 => format!("{} h", seconds / 3_600),
-        _ => format!("{} days", seconds / DAY_SECONDS),
-    }
-}

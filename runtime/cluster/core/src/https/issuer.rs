@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use berth_futures::{boxed, spawn_blocking};
-use berth_scheduler::State;
+use berth_scheduler::{Scope, State};
 use berth_scheduler::services::https::renewal::{Name, Step, clean_up};
 use berth_wire::https::HttpsSetting;
 use tokio::sync::Mutex;
@@ -78,7 +78,7 @@ impl HttpsAgent {
         loop {
             let view = Arc::clone(&views.borrow_and_update());
             let has_work = view.routed_services().next().is_some() || !view.https.names.is_empty();
-            let is_active = has_work && self.is_scheduling(&view);
+            let is_active = has_work && self.is_scheduling(&view) && !view.is_held(Scope::Https);
 
             // Start afresh if this host no longer issues, or the HTTPS setting has changed. Dropping the old
             // `Issuance` cancels its running attempts.

@@ -13,7 +13,7 @@ use berth_wire::text::decode_lossy;
 use tokio::time::sleep;
 
 use super::users::UserFiles;
-use super::{HttpsAgent, concerns_routes, is_being_restored, saved};
+use super::{HttpsAgent, concerns_routes, may_lack_routes, saved};
 use crate::identity::local_host::ClusterDir;
 use crate::identity::machine::now;
 use crate::network::wait_for_change;
@@ -143,10 +143,9 @@ impl HttpsAgent {
         let names = state.routed_names();
         let mut keys = Keys::from_saved(Some(self.keys.borrow().pems.clone()));
         keys.has_names = !names.is_empty();
-        // Drop the certificates of names without a route, except after a restore: the store then lacks the newer
-        // services until their hosts have written them back.
+        // Drop the certificates of names without a route, unless the state may only lack their services.
         keys.pems
-            .retain(|name, _| names.contains_key(name.as_str()) || is_being_restored(state));
+            .retain(|name, _| names.contains_key(name.as_str()) || may_lack_routes(state));
 
         let mut in_use = BTreeSet::new();
         let mut has_cluster_keys = true;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use berth_https::{Action, Backend, Endpoint, Protocol, Route, Table};
-use berth_scheduler::State;
+use berth_scheduler::{Scope, State};
 use berth_scheduler::network::https_endpoints;
 use berth_wire::cluster::Availability;
 use berth_wire::data::Standing;
@@ -31,6 +31,9 @@ impl HttpsAgent {
             if view.is_synced && self.identity.standing() != Standing::Removed {
                 let mut table = desired_table(&view, &self.identity.id);
                 self.routes.send_if_modified(|known| {
+                    if let Some(known) = known.as_ref() {
+                        keep_held(&mut table, known, &view);
+                    }
                     if let Some(known) = known.as_ref().filter(|_| deadline.is_some()) {
                         keep_unknown_services(&mut table, known, &view);
                         keep_passwords(&mut table, known);
@@ -91,6 +94,23 @@ fn desired_table(state: &State, host: &HostId) -> Table {
         .challenges
         .extend(scheduler.map(|scheduler| proof_of(&scheduler.host)));
     table
+}
+
+/// Keeps what the table would lose to an unreadable document.
+fn keep_held(table: &mut Table, known: &Table, state: &State) {
+    if state.is_held(Scope::Owners) {
+        keep_unknown_services(table, known, state);
+    }
+    if state.is_held(Scope::Https) && state.https.setting.is_none() {
+        table.trusted.clone_from(&known.trusted);
+    }
+    if state.is_held(Scope::NetworkTables) {
+        for (id, backend) in &mut table.backends {
+            if let Some(known) = known.backends.get(id) {
+                backend.endpoints.clone_from(&known.endpoints);
+            }
+        }
+    }
 }
 
 /// Keeps the routes of the services that the store lacks, with the redirects to them.

@@ -24,9 +24,9 @@ impl HttpsAgent {
             let (all, mut closed) = (all.unwrap_or_default(), BTreeSet::new());
             listening.retain(|one| all.contains(one));
             for (address, pid) in &all - &listening {
-                let tables = read_sockets(pid).await;
+                let sockets = read_sockets(pid).await;
                 // Without tables the process has ended, which its task's report says.
-                if tables.is_empty() || listener_on(&tables, address.port()) == Listener::Reachable {
+                if sockets.is_none_or(|sockets| listener_on(&sockets, address.port()) == Listener::Reachable) {
                     listening.insert((address, pid));
                 } else {
                     closed.insert(address);

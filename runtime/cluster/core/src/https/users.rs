@@ -3,12 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use berth_https::{Table, check_users};
-use berth_scheduler::State;
+use berth_scheduler::{Scope, State};
 use berth_scheduler::services::Secret;
 use berth_wire::text::decode_lossy;
 use serde::{Deserialize, Serialize};
 
-use super::{HttpsAgent, is_being_restored};
+use super::{HttpsAgent, may_lack_routes};
 
 /// This host's htpasswd files. Each map is by the name of the secret.
 #[derive(Clone, Default, PartialEq, Eq)]
@@ -75,6 +75,7 @@ impl HttpsAgent {
                 .versions
                 .extend(secret.map(|secret| (name.to_owned(), secret.version.clone())));
             let file = match (secret, known.files.get(name)) {
+                (None, Some(file)) if state.is_held(Scope::Owners) => Ok(file.clone()),
                 (None, _) => Err("it does not exist".to_owned()),
                 (Some(secret), Some(file)) if file.version == secret.version => Ok(file.clone()),
                 (Some(secret), _) => self.open_users(state, secret, &mut users.must_retry).await,
@@ -85,8 +86,8 @@ impl HttpsAgent {
             }
         }
 
-        // After a restore, the store lacks the newer services until their hosts have written them back.
-        if is_being_restored(state) {
+        // The routes of services that the state lacks are still served, and need their passwords.
+        if may_lack_routes(state) {
             let others = (known.files.into_iter()).filter(|(name, _)| !needed.contains(name.as_str()));
             users.files.extend(others);
         }

@@ -6,6 +6,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
 use std::sync::Arc;
 use std::time::Duration;
 
+use berth_wire::duration;
 use berth_scheduler::budget;
 use berth_sdk::{EtcdClient, GetOptions, SdkError};
 use berth_wire::cluster::{FORMAT, HostDocument};
@@ -392,15 +393,11 @@ fn check_clock(host_name: &str, own_time: i64, time: i64) -> Result<(), ClusterE
     if ahead.abs() <= MAX_CLOCK_SKEW_SECS {
         return Ok(());
     }
-    let (length, unit) = match ahead.abs() {
-        seconds @ ..120 => (seconds, "seconds"),
-        seconds @ ..7_200 => (seconds / 60, "minutes"),
-        seconds @ ..172_800 => (seconds / 3_600, "hours"),
-        seconds => (seconds / 86_400, "days"),
-    };
+
+    let length = duration::rough(ahead.abs());
     let direction = if ahead > 0 { "ahead of" } else { "behind" };
     Err(ClusterError::bad_request(format!(
-        "the clock of this host is {length} {unit} {direction} that of {host_name}: set it (timedatectl \
+        "the clock of this host is {length} {direction} that of {host_name}: set it (timedatectl \
          set-ntp true), and join again"
     )))
 }
@@ -471,9 +468,9 @@ mod tests {
     fn error_describes_the_clock_skew() {
         assert_eq!(check_clock("a", 1_000_000, 1_000_030), Ok(()));
         for (time, description) in [
-            (1_000_000 + 3 * 3_600, "is 3 hours ahead of that of a"),
-            (1_000_000 - 3 * 3_600, "is 3 hours behind that of a"),
-            (1_000_000 - 90, "is 90 seconds behind that of a"),
+            (1_000_000 + 3 * 3_600, "is 3 h ahead of that of a"),
+            (1_000_000 - 3 * 3_600, "is 3 h behind that of a"),
+            (1_000_000 - 90, "is 90 s behind that of a"),
             (0, "is 11 days behind that of a"),
         ] {
             let refused = check_clock("a", 1_000_000, time).expect_err(description);

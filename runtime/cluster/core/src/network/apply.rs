@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 
+use berth_scheduler::Scope;
 use berth_futures::spawn_blocking;
 use berth_scheduler::network::{AddressTables, keep_used_overlays};
 use berth_services::network::set_reach;
@@ -78,7 +79,7 @@ impl NetworkAgent {
             self.applied.send_replace(Applied { request, network });
 
             let has_failed = last.error.is_some();
-            let relevant = wait_for_change(&mut views, seen, |_, view| !last.tables.skip(view));
+            let relevant = wait_for_change(&mut views, seen, |old, view| old.unreadable != view.unreadable || !last.tables.skip(view));
             tokio::select! {
                 changed = relevant => if changed.is_err() { return },
                 _ = claims.changed() => {}
@@ -97,6 +98,9 @@ impl NetworkAgent {
         let is_reported_removed = *self.removed_at.borrow() == Some(view.reloads);
         let is_unlisted = view.is_synced && !view.hosts.contains_key(&self.identity.id);
         let is_removed = is_reported_removed || is_unlisted;
+        if !is_removed && view.is_held(Scope::NetworkTables) {
+            return self.apply_saved(&view, last).await;
+        }
         if !is_removed && view.network.mode() != Mode::Off {
             return self.apply_desired(view, last).await;
         }
@@ -129,7 +133,7 @@ impl NetworkAgent {
             .unwrap_or_default()
     }
 
-    /// Before the first view, the saved network follows this host's own probes and containers, and peers' reports.
+    /// Without a whole view, the saved network follows this host's own probes and containers, and peers' reports.
     async fn apply_saved(&self, view: &View, last: &LastPass) -> Result<(), ClusterError> {
         let Some(current) = self.local.current() else {
             return Ok(());

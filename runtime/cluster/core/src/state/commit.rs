@@ -84,8 +84,13 @@ pub(crate) fn write_error(error: &SdkError) -> ClusterError {
 
 impl ClusterStore {
     /// Commits a transaction and waits until it appears in the cached cluster state. If the store refuses it for
-    /// another reason than a conflict, that reason goes to `write_errors`.
+    /// another reason than a conflict, that reason goes to `write_errors`. A transaction that would change what an
+    /// unreadable document holds is rejected without being sent.
     pub(crate) async fn write(&self, transaction: &Transaction) -> CommitOutcome {
+        if self.snapshot().check_holds(transaction).is_err() {
+            return CommitOutcome::Rejected;
+        }
+
         self.write_with(&self.writer, transaction)
             .await
             .unwrap_or_else(|error| {
@@ -105,6 +110,7 @@ impl ClusterStore {
 
     /// Like `write`, but fails with that reason.
     pub(crate) async fn try_write(&self, transaction: &Transaction) -> Result<CommitOutcome, ClusterError> {
+        self.snapshot().check_holds(transaction)?;
         self.write_with(&self.writer, transaction)
             .await
             .inspect_err(|error| self.write_errors.record("", error))
@@ -113,6 +119,12 @@ impl ClusterStore {
 
     /// Like `try_write`, with a longer timeout: an API client would rather wait than retry.
     pub(crate) async fn write_for_client(&self, transaction: &Transaction) -> Result<CommitOutcome, ClusterError> {
+        self.snapshot().check_holds(transaction)?;
+        self.write_ignoring_holds(transaction).await
+    }
+
+    /// Like `write_for_client`, for the repair of an unreadable document.
+    pub(crate) async fn write_ignoring_holds(&self, transaction: &Transaction) -> Result<CommitOutcome, ClusterError> {
         self.write_with(&self.client, transaction)
             .await
             .map_err(|error| write_error(&error))

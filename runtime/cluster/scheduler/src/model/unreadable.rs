@@ -11,12 +11,12 @@ use std::sync::Arc;
 
 use berth_wire::cluster::{DIRECTORY, HostDocument};
 use berth_wire::ids::{HostId, ServiceId};
-use berth_wire::transaction::{Condition, Transaction};
+use berth_wire::transaction::{Condition, Transaction, Write};
 use serde::Deserialize;
 use serde_json::error::Category;
 
 use super::services::Service;
-use super::{CommandError, State, Stored, TransactionBuilder, keys};
+use super::{CommandError, State, Stored, TransactionBuilder, keys, to_json};
 use crate::causes::DocumentCause;
 
 pub use holds::Scope;
@@ -265,9 +265,18 @@ impl State {
             let error = still.error.to_string();
             return Err(CommandError::invalid(DocumentCause::StillUnreadable { name, error }));
         }
-        let mut transaction = writes.build();
-        transaction.writes.push(berth_wire::transaction::Write::set(key, text));
-        Ok(transaction)
+
+        // A container registers on condition of the exact text of its task or placement, as Berth writes that.
+        let canonical = match document.key() {
+            Key { kind: "tasks", id, document: "task" } => repaired.services.tasks.get(id).map(|task| to_json(&task.value)),
+            Key { kind: "containers", id, document: "place" } => {
+                let placement = repaired.containers.get(id).and_then(|container| container.placement.as_deref());
+                placement.map(to_json)
+            }
+            _ => None,
+        };
+        writes.0.writes.push(Write::set(key, canonical.as_deref().unwrap_or(text)));
+        Ok(writes.build())
     }
 
     /// Deletes the unreadable reports that nothing depends on, which would block their writers. `begin` starts a

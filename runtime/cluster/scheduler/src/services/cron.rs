@@ -2,10 +2,8 @@
 
 mod zone;
 
-use berth_wire::clock::date_from_unix_days;
-
-use zone::Occurrence;
 pub use zone::Zone;
+use zone::{Occurrence, calendar_time};
 
 /// Begins a schedule that has a time zone.
 pub(crate) const ZONE_PREFIX: &str = "CRON_TZ=";
@@ -23,8 +21,6 @@ const MINUTES_PER_HOUR: u64 = 60;
 const MINUTES_PER_DAY: u64 = 24 * MINUTES_PER_HOUR;
 /// February 29 falls on each day of the week within 40 years. A schedule that does not fire by then never does.
 const MAX_DAYS_AHEAD: u64 = 40 * 366;
-/// January 1, 1970 was a Thursday.
-const EPOCH_WEEKDAY: u64 = 4;
 
 const MINUTE: Field = Field::new("minute", 0, 59, "");
 const HOUR: Field = Field::new("hour", 0, 23, "");
@@ -140,8 +136,11 @@ impl Schedule {
     }
 
     fn fires_on(&self, unix_day: u64) -> bool {
-        let (_, month, day) = date_from_unix_days(unix_day);
-        let weekday = (unix_day + EPOCH_WEEKDAY) % 7;
+        let Some(date) = calendar_time(unix_day.saturating_mul(MINUTES_PER_DAY)) else {
+            return false;
+        };
+        let numbers = [date.month(), date.day(), date.weekday().to_sunday_zero_offset()];
+        let [month, day, weekday] = numbers.map(|number| u64::from(number.unsigned_abs()));
 
         // Both 0 and 7 mean Sunday.
         let is_weekday = self.weekdays.contains(weekday) || (weekday == 0 && self.weekdays.contains(7));

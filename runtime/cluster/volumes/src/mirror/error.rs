@@ -3,6 +3,8 @@
 use std::time::Duration;
 use std::{fmt, io};
 
+use berth_wire::size;
+
 const PAUSE_ADVICE: &str = "raise --max-pause, or keep Berth's data on XFS or Btrfs";
 
 /// Why a set of volumes has no consistent mirror. No container is frozen any more.
@@ -48,13 +50,8 @@ impl MirrorError {
                 format!("the pause reached its limit of {limit:?} before the copy was complete; {PAUSE_ADVICE}")
             }
             Self::NoSpace { needed, spare } => {
-                let (unit, name): (u64, _) = if *needed < 10_000_000_000 {
-                    (1_000_000, "MB")
-                } else {
-                    (1_000_000_000, "GB")
-                };
-                let (needed, spare) = (needed.div_ceil(unit), spare / unit);
-                format!("its mirror needs {needed} {name}, and {host} can spare {spare} {name}")
+                let [needed, spare] = [*needed, *spare].map(size::decimal);
+                format!("its mirror needs {needed}, and {host} can spare {spare}")
             }
             Self::Io(error) => error.to_string(),
         }

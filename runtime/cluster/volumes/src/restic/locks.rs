@@ -10,9 +10,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use berth_wire::clock::Timestamp;
 use serde::Deserialize;
-use time::OffsetDateTime;
-use time::format_description::well_known::Rfc3339;
 use tokio::time::Instant;
 
 use super::holders::Holders;
@@ -57,7 +56,7 @@ impl Watch {
         let (holders, mut locks) = (Holders::open(&restic.directory)?, Vec::new());
         for (lock, seen) in self.0.values() {
             // restic ignores a lock that it cannot parse.
-            let age = OffsetDateTime::parse(&lock.time, &Rfc3339).map(|time| OffsetDateTime::now_utc() - time);
+            let age = lock.time.parse().map(|time| Timestamp::now().duration_since(time));
             locks.push(Evidence {
                 age: age.ok().and_then(|age| age.try_into().ok()).unwrap_or_default(),
                 watched: seen.elapsed(),

@@ -6,12 +6,11 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use berth_wire::clock::parse_http_date;
 use berth_exec::RootfsMount;
 use berth_images::{DigestWriter, SPACE_CHECK_INTERVAL_BYTES, check_free_space};
 use berth_registry::FileDownload;
 use rustix::fs::{Mode, Timespec, Timestamps};
-use time::PrimitiveDateTime;
-use time::macros::format_description;
 use tokio::time::timeout;
 
 use super::Builder;
@@ -119,20 +118,12 @@ fn write_file_with_digest(mut reader: impl Read, path: &Path, modified: Option<i
     Ok(digest)
 }
 
-/// Parses an HTTP date such as `Tue, 05 Mar 2024 10:00:00 GMT` into Unix seconds.
-fn parse_http_date(text: &str) -> Option<i64> {
-    let format =
-        format_description!("[weekday repr:short], [day] [month repr:short] [year] [hour]:[minute]:[second] GMT");
-    let time = PrimitiveDateTime::parse(text, &format).ok()?;
-    Some(time.assume_utc().unix_timestamp())
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn classifies_sources_and_parses_http_dates() {
+    fn classifies_sources() {
         for (source, url, repository) in [
             ("https://example.org/a.tar.gz", true, false),
             ("https://example.org/a.git#main", true, true),
@@ -146,7 +137,5 @@ mod tests {
                 "{source}"
             );
         }
-        assert_eq!(parse_http_date("Tue, 05 Mar 2024 10:00:00 GMT"), Some(1_709_632_800));
-        assert_eq!(parse_http_date("yesterday"), None);
     }
 }

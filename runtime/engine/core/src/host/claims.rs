@@ -108,7 +108,7 @@ fn is_same_file(one: &Path, other: &Path) -> bool {
     matches!((file_id(one), file_id(other)), (Ok(one), Ok(other)) if one == other)
 }
 
-/// Reads which host resources another engine on this host uses. For older Berth versions, only the cgroup
+/// Reads which host resources another engine on this host uses. Without its file, only the cgroup
 /// parent and data directory are known.
 fn read_engine_resources(keeper: &RunningKeeper, directory: &Path) -> HostResources {
     let written = fs::read(directory.join(RESOURCES_FILE)).ok();

@@ -162,17 +162,6 @@ async fn pass_on_maintenance(
     }
 }
 
-/// The project under which an older version's container is registered. It narrows lookups, and grants no keys.
-fn labelled_project(container: &Container) -> Option<String> {
-    let label = |name: &str| container.config.labels.get(name).filter(|value| !value.is_empty());
-    let is_task = label("com.docker.swarm.task.name") == Some(&container.name);
-    let is_inherited = label("com.docker.compose.version").is_some() && label("com.docker.compose.oneoff").is_none();
-    let stack = label("com.docker.stack.namespace").filter(|_| is_task);
-    stack
-        .or(label("com.docker.compose.project").filter(|_| !is_inherited))
-        .cloned()
-}
-
 /// The container as lookups know it.
 pub(crate) fn describe(container: &Container) -> CallingContainer {
     let (name, identity) = (&container.name, container.keys.as_ref());
@@ -181,13 +170,15 @@ pub(crate) fn describe(container: &Container) -> CallingContainer {
         name: name.clone(),
         ..KeyScope::default()
     };
+    let labelled_project = || berth_upgrade::engine::labelled_project(name, &container.config.labels);
+
     CallingContainer {
         id: container.id.clone(),
         scope: identity.map_or_else(no_keys, |identity| identity.scope(name)),
         service_names: identity.map_or_else(Vec::new, |identity| identity.service_names(name)),
         addresses: endpoints().flat_map(Address::ip_addresses).collect(),
         hostname: container.spec.hostname.clone(),
-        project: identity.map_or_else(|| labelled_project(container), |identity| identity.project.clone()),
+        project: identity.map_or_else(labelled_project, |identity| identity.project.clone()),
         maintenance: container.run.maintenance.clone(),
     }
 }

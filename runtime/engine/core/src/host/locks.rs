@@ -88,7 +88,7 @@ fn lock(directory: &Path) -> Result<File, EngineError> {
         Ok(()) => {}
         Err(Errno::WOULDBLOCK) => {
             let mut holder = String::new();
-            // Read the lock holder's PID for the error message. Older Berth versions leave the lock file empty.
+            // Read the lock holder's PID for the error message. It may not have written that yet.
             drop(file.read_to_string(&mut holder));
             return Err(EngineError::DirectoryInUse {
                 directory: directory.to_owned(),

@@ -51,7 +51,7 @@ pub struct Container {
     /// Legacy links on the default bridge.
     #[serde(default)]
     pub links: Vec<ContainerLink>,
-    /// `None` if an older engine created the container, which then gets only lookups.
+    /// Without one, the container gets only lookups.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) keys: Option<KeysIdentity>,
 }

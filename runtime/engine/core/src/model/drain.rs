@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use berth_wire::tcp_table;
 use berth_wire::duration::nanoseconds;
 
 use crate::model::error::InvalidRequest;
@@ -13,9 +14,6 @@ const DRAIN_LABEL: &str = "berth.drain";
 /// Maximum connection drain time. It is limited because a stop request blocks during the drain, and many
 /// clients would time out.
 const MAX_DRAIN_TIME: Duration = Duration::from_secs(600);
-
-/// TCP states that count as open, as numbered in `/proc/net/tcp`: ESTABLISHED, SYN_RECV, FIN_WAIT1, CLOSE_WAIT.
-const OPEN_STATES: [&str; 4] = ["01", "03", "04", "08"];
 
 /// The drain time from a container's labels; zero if unset.
 pub(crate) fn drain_time(labels: &BTreeMap<String, String>) -> Result<Duration, InvalidRequest> {
@@ -33,13 +31,7 @@ pub(crate) fn drain_time(labels: &BTreeMap<String, String>) -> Result<Duration, 
 
 /// Counts the open connections to these ports in the text of `/proc/PID/net/tcp`.
 pub(crate) fn count_open_connections(table: &str, ports: &[u16]) -> usize {
-    let open = table.lines().skip(1).filter(|line| {
-        let mut columns = line.split_whitespace().skip(1);
-        let (local, _, state) = (columns.next(), columns.next(), columns.next());
-        let port = local.and_then(|local| local.rsplit_once(':'));
-        let port = port.and_then(|(_, port)| u16::from_str_radix(port, 16).ok());
-        port.is_some_and(|port| ports.contains(&port)) && state.is_some_and(|state| OPEN_STATES.contains(&state))
-    });
+    let open = tcp_table::parse(table).filter(|socket| socket.state.is_open() && ports.contains(&socket.local.port()));
     open.count()
 }
 
@@ -66,11 +58,11 @@ mod tests {
     #[test]
     fn counts_open_inbound_connections() {
         let table = "  sl  local_address rem_address   st tx_queue rx_queue tr tm->when retrnsmt   uid\n\
-               0: 00000000:0050 00000000:0000 0A 00000000:00000000 00:00000000 00000000     0\n\
-               1: 0200000A:0050 0100000A:D5A2 01 00000000:00000000 00:00000000 00000000     0\n\
-               2: 0200000A:0050 0100000A:D5A4 06 00000000:00000000 03:00001770 00000000     0\n\
-               3: 0200000A:0050 0100000A:D5A6 08 00000000:00000000 00:00000000 00000000     0\n\
-               4: 0200000A:D5A6 0300000A:0050 01 00000000:00000000 00:00000000 00000000     0\n";
+               0: 00000000:0050 00000000:0000 0A 00000000:00000000 00:00000000 00000000 0 0 1\n\
+               1: 0200000A:0050 0100000A:D5A2 01 00000000:00000000 00:00000000 00000000 0 0 1\n\
+               2: 0200000A:0050 0100000A:D5A4 06 00000000:00000000 03:00001770 00000000 0 0 1\n\
+               3: 0200000A:0050 0100000A:D5A6 08 00000000:00000000 00:00000000 00000000 0 0 1\n\
+               4: 0200000A:D5A6 0300000A:0050 01 00000000:00000000 00:00000000 00000000 0 0 1\n";
         assert_eq!(
             count_open_connections(table, &[80]),
             2,

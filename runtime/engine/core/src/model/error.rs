@@ -335,16 +335,18 @@ fn list_hosts() -> Remedy {
 fn owner_unknown(kind: &str, name: &str) -> Message {
     message!(
         "a service may need {kind} {name}, and this host cannot read the cluster's current state. Remove it by name \
-         with --force, or try again when the hosts are ready: {}",
-        list_hosts()
+         with --force, or try again when the hosts are ready: {}. If they are, see what is wrong: {}",
+        list_hosts(),
+        Remedy::new("berth status")
     )
 }
 
 fn prune_unconfirmed(kind: &str, name: &str) -> Message {
     message!(
         "no {kind} was pruned, since a service may need {kind} {name} and this host cannot read the cluster's \
-         current state. Try again when the hosts are ready: {}",
-        list_hosts()
+         current state. Try again when the hosts are ready: {}. If they are, see what is wrong: {}",
+        list_hosts(),
+        Remedy::new("berth status")
     )
 }
 

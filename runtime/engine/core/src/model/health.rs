@@ -1,5 +1,8 @@
 //! Health check scheduling and status transitions. No I/O.
 
+use std::time::Duration;
+
+use berth_wire::duration::like_go;
 use berth_wire::docker::{HealthConfig, HealthLogEntry, HealthState};
 use serde::{Deserialize, Serialize};
 
@@ -239,21 +242,9 @@ pub(crate) fn timeout_message(timeout: i64, output: &str) -> String {
     }
 }
 
-/// Formats a duration as Go does, to millisecond precision.
+/// Formats a duration of a health check as Go does.
 pub(crate) fn format_duration(nanos: i64) -> String {
-    let millis = nanos / 1_000_000;
-    let (seconds, millis) = (millis / 1000, millis % 1000);
-    let fraction = if millis == 0 {
-        String::new()
-    } else {
-        format!(".{millis:03}").trim_end_matches('0').to_owned()
-    };
-    match (seconds / 3600, seconds / 60 % 60, seconds % 60) {
-        (0, 0, 0) => format!("{millis}ms"),
-        (0, 0, second) => format!("{second}{fraction}s"),
-        (0, minute, second) => format!("{minute}m{second}{fraction}s"),
-        (hour, minute, second) => format!("{hour}h{minute}m{second}{fraction}s"),
-    }
+    like_go(Duration::from_nanos(nanos.unsigned_abs()))
 }
 
 #[cfg(test)]
@@ -391,8 +382,5 @@ mod tests {
             timeout_message(SECOND / 2, "x"),
             "Health check exceeded timeout (500ms): x"
         );
-        assert_eq!(format_duration(90 * SECOND), "1m30s");
-        assert_eq!(format_duration(3_600 * SECOND), "1h0m0s");
-        assert_eq!(format_duration(SECOND * 5 / 2), "2.5s");
     }
 }

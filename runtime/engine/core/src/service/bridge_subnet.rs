@@ -4,7 +4,6 @@ use std::collections::hash_map::DefaultHasher;
 use std::fs;
 use std::hash::{Hash, Hasher};
 use std::io;
-use std::net::Ipv4Addr;
 
 use berth_exec::netlink::{UsedSubnet, subnet_of_bridge, taken_subnets};
 use berth_plan::ipam::overlap;
@@ -19,9 +18,9 @@ use crate::model::subnet::Subnet;
 /// The file in the data directory that stores the selected subnet.
 const SUBNET_FILE: &str = "subnet";
 
-/// The fixed subnet of older engine versions.
-const LEGACY_SUBNET: Subnet = Subnet {
-    network: Ipv4Addr::new(172, 29, 0, 0),
+/// The subnet of a data directory that has been used, but does not record one.
+const UNRECORDED_SUBNET: Subnet = Subnet {
+    network: berth_upgrade::engine::FIXED_BRIDGE_NETWORK,
     prefix_len: 16,
 };
 
@@ -50,8 +49,7 @@ pub(crate) fn bridge_subnet(config: &EngineConfig) -> Result<Subnet, EngineError
         move |source| EngineError::Path { path, action, source }
     };
     let is_lost = match fs::read_to_string(&path) {
-        // Older versions could leave the subnet file empty after a full disk or power loss. The subnet is
-        // then recovered from the existing bridge if possible.
+        // The subnet is then recovered from the existing bridge if possible.
         Ok(stored) if stored.trim().is_empty() => true,
         Ok(stored) => return Ok(stored.trim().parse()?),
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(failed("reading")(error)),
@@ -59,7 +57,7 @@ pub(crate) fn bridge_subnet(config: &EngineConfig) -> Result<Subnet, EngineError
     };
     let has_run = !is_lost && config.data_dir.join(crate::service::records::VERSION_FILE).exists();
     let chosen = if has_run {
-        LEGACY_SUBNET
+        UNRECORDED_SUBNET
     } else {
         select_initial_subnet(config, is_lost)?
     };
@@ -78,9 +76,8 @@ fn select_initial_subnet(config: &EngineConfig, is_lost: bool) -> Result<Subnet,
         });
     }
     let taken = taken_subnets().map_err(failed)?;
-    // An empty subnet file must come from an old Berth version, so first try the subnet that those versions preferred.
-    if is_lost && is_free(LEGACY_SUBNET, &taken) {
-        return Ok(LEGACY_SUBNET);
+    if is_lost && is_free(UNRECORDED_SUBNET, &taken) {
+        return Ok(UNRECORDED_SUBNET);
     }
     let machine = MACHINE_ID_PATHS
         .iter()
@@ -112,7 +109,7 @@ fn subnet_search_offset(machine: &str, bridge: &str) -> u64 {
 fn choose_free_subnet(pools: &[AddressPool], taken: &[UsedSubnet], start: u64) -> Subnet {
     let subnets = pools.iter().flat_map(|pool| pool.subnets(start));
     let mut subnets = subnets.map(|(network, prefix_len)| Subnet { network, prefix_len });
-    let preferred = subnets.clone().next().unwrap_or(LEGACY_SUBNET);
+    let preferred = subnets.clone().next().unwrap_or(UNRECORDED_SUBNET);
     // If all subnets are in use, return the first anyway. Bridge setup then fails with an error that names
     // the conflicting interface.
     subnets.find(|subnet| is_free(*subnet, taken)).unwrap_or(preferred)

@@ -266,7 +266,7 @@ async fn stop_containers(handle: &Handle, ids: &[String]) {
 
 async fn remove_outdated_builtins(handle: EngineHandle) {
     if let Err(error) = handle.images().remove_outdated_builtins().await {
-        tracing::warn!(%error, "an image of an earlier version was not removed");
+        tracing::warn!(%error, "an outdated built-in image was not removed");
     }
 }
 

@@ -1,8 +1,8 @@
 //! Persists containers and networks as JSON documents in a journal, with a format version file.
 
-mod first_version;
 mod journal;
 mod line;
+mod upgrade;
 
 use std::fs;
 use std::io;
@@ -20,9 +20,6 @@ use line::{Key, Kind};
 
 /// The record format version. The engine refuses to start on a newer one.
 const FORMAT_VERSION: &str = "2";
-
-/// Version number of the previous on-disk format, which is migrated at startup.
-const LEGACY_FORMAT_VERSION: &str = "1";
 
 /// The version file; plain text, so that people and future versions can read it.
 pub(crate) const VERSION_FILE: &str = "version";
@@ -49,8 +46,8 @@ impl Records {
         let version = read_version(&path)?;
         let needs_migration = match version.as_deref() {
             Some(FORMAT_VERSION) => false,
-            Some(LEGACY_FORMAT_VERSION) => true,
-            None => first_version::sled_database_dir(data_dir).exists() && !directory.exists(),
+            Some(upgrade::FIRST_VERSION) => true,
+            None => upgrade::sled_database_dir(data_dir).exists() && !directory.exists(),
             Some(found) => {
                 return Err(RecordError::Version {
                     found: found.chars().take(MAX_VERSION_CHARS).collect(),
@@ -60,7 +57,7 @@ impl Records {
 
         let are_new = !needs_migration && !directory.exists();
         let journal = if needs_migration {
-            migrate(data_dir, &directory)
+            upgrade::migrate(data_dir, &directory)
         } else {
             Journal::open(&directory)
         }?;
@@ -70,7 +67,7 @@ impl Records {
             let written = write_atomically(&path, format!("{FORMAT_VERSION}\n").as_bytes());
             written.map_err(|source| RecordError::VersionFile { path, source })?;
         }
-        first_version::remove(data_dir);
+        upgrade::remove(data_dir);
         Ok(Self {
             journal,
             needs_sync: false,
@@ -90,8 +87,8 @@ impl Records {
         self.read(Kind::Network)
     }
 
-    /// Reads all records of one kind. Unparsable records are skipped but not deleted, since another Berth
-    /// version may be able to read them.
+    /// Reads all records of one kind. Unparsable records are skipped but not deleted, since they may
+    /// still be repaired.
     fn read<T: DeserializeOwned>(&self, kind: Kind) -> Result<Vec<T>, RecordError> {
         let read = |(id, document): (String, Vec<u8>)| {
             let read = serde_json::from_slice(&document);
@@ -181,28 +178,6 @@ fn serialize_record(kind: Kind, id: &str, record: &impl Serialize) -> Result<Vec
     })
 }
 
-/// Migrates version 1 records to a new journal. The old records stay authoritative until the version file is updated.
-fn migrate(data_dir: &Path, directory: &Path) -> Result<Journal, RecordError> {
-    let old = first_version::read_all_records(data_dir)?;
-    match fs::remove_dir_all(directory) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => {
-            return Err(RecordError::Journal {
-                doing: "removing",
-                path: directory.to_owned(),
-                source: error,
-            });
-        }
-        Ok(()) | Err(_) => {}
-    }
-    let mut journal = Journal::open(directory)?;
-    tracing::info!(records = old.len(), "migrating container records to the new format");
-    for (key, document) in old {
-        journal.try_write(key, document)?;
-    }
-    journal.sync()?;
-    Ok(journal)
-}
-
 /// Reads the version file; `None` if it is missing.
 fn read_version(path: &Path) -> Result<Option<String>, RecordError> {
     match fs::read_to_string(path) {
@@ -232,7 +207,7 @@ mod tests {
 
     /// Creates a version 1 data directory.
     fn create_v1_data_dir(data_dir: &Path) {
-        let database = sled::open(first_version::sled_database_dir(data_dir)).expect("a database");
+        let database = sled::open(upgrade::sled_database_dir(data_dir)).expect("a database");
         let networks = database.open_tree("networks").expect("a tree");
         networks.insert("n", network_json("n", "net")).expect("written");
         database.flush().expect("flushed");

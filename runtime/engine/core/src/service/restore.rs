@@ -89,7 +89,7 @@ mod tests {
             fs::create_dir_all(directories.path_of(id)).unwrap();
             directories.write_record_backup(&test_container(id), &[]).unwrap();
         }
-        // Containers created by older engine versions have no backup of their record.
+        // This one has no backup of its record.
         fs::create_dir_all(directories.path_of("old")).unwrap();
         let adopted = AdoptedContainer {
             id: "runs".to_owned(),

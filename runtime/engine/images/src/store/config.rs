@@ -1,10 +1,9 @@
 //! The configuration document of an image, whose digest is the image's id.
 
+use berth_wire::clock::Timestamp;
 use berth_wire::docker::{ImageConfig, nullable};
 use berth_wire::oci::{Platform, host_architecture};
 use serde::{Deserialize, Serialize};
-use time::OffsetDateTime;
-use time::format_description::well_known::Rfc3339;
 
 use super::Image;
 
@@ -68,7 +67,7 @@ pub struct ImageHistoryEntry {
 impl ConfigDocument {
     /// A single-layer image config for the host platform, with the current time.
     pub(crate) fn new(config: ImageConfig, comment: &str, layer: &str) -> Self {
-        let created = now_rfc3339();
+        let created = Timestamp::now().to_string();
         Self {
             architecture: host_architecture().to_owned(),
             variant: String::new(),
@@ -119,7 +118,7 @@ impl ConfigDocument {
             architecture: host_architecture().to_owned(),
             variant: String::new(),
             os: "linux".to_owned(),
-            created: now_rfc3339(),
+            created: Timestamp::now().to_string(),
             author: String::new(),
             comment: String::new(),
             config: ImageConfig::default(),
@@ -133,7 +132,7 @@ impl ConfigDocument {
 
     /// Records the result of a build instruction.
     pub(crate) fn add_step(&mut self, config: ImageConfig, created_by: &str, layer: Option<&str>) {
-        self.created = now_rfc3339();
+        self.created = Timestamp::now().to_string();
         self.comment.clear();
         self.config = config;
         self.rootfs.diff_ids.extend(layer.map(ToOwned::to_owned));
@@ -204,7 +203,3 @@ impl ConfigDocument {
     }
 }
 
-fn now_rfc3339() -> String {
-    // Formatting fails only for years with more than four digits.
-    OffsetDateTime::now_utc().format(&Rfc3339).unwrap_or_default()
-}

@@ -30,14 +30,13 @@ pub(crate) fn create_directory(path: &Path, mode: u32) -> io::Result<()> {
     fs::set_permissions(path, fs::Permissions::from_mode(mode))
 }
 
-/// Verifies the store's format marker, or writes it for a new store. The old format needs no migration; its
-/// marker is updated only to keep older versions from opening the store.
-pub(super) fn check_format(root: &Path, format: &str, old: &str) -> Result<(), ImageError> {
+/// Verifies the store's format marker, or writes it for a new store.
+pub(super) fn check_format(root: &Path, format: &str) -> Result<(), ImageError> {
     let path = root.join("format");
     let failed = || ImageError::io(format!("image directory {root:?}"));
     match fs::read_to_string(&path) {
         Ok(found) if found == format => Ok(()),
-        Ok(found) if found == old => {
+        Ok(found) if berth_upgrade::engine::is_earlier_image_format(&found) => {
             tracing::info!(path = ?root, "upgrading the image directory to the new format");
             write_atomic(&root.join("format.new"), &path, format.as_bytes()).map_err(failed())
         }

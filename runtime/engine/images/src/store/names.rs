@@ -70,8 +70,7 @@ impl ImageStore {
                 if given.contains(&name) {
                     File::create(path)?.set_modified(since.unwrap_or(now))?;
                 } else if !path.exists() {
-                    // An older Berth version set this tag without a timestamp file, so create one with the
-                    // image's previous tag time.
+                    // A tag without a timestamp file has the image's tag time, which is about to change.
                     File::create(path)?.set_modified(config.metadata()?.modified()?)?;
                 }
             }
@@ -120,7 +119,7 @@ impl ImageStore {
     pub(super) fn set_names_in_memory(&self, names: &BTreeMap<Reference, String>) {
         let before = std::mem::replace(&mut self.state().names, names.clone());
         for removed in before.keys().filter(|name| !names.contains_key(name)) {
-            // Ignore errors: the tag's timestamp file does not exist if an older Berth version set the tag.
+            // Ignore errors: a tag need not have a timestamp file.
             drop(fs::remove_file(self.tag_marker_path(removed)));
         }
     }

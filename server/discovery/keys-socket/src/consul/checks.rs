@@ -95,7 +95,7 @@ impl Message {
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
-#[serde(from = "StoredCheck", into = "StoredCheck")]
+#[serde(try_from = "serde_json::Value", into = "StoredCheck")]
 pub(super) struct Check {
     /// What other hosts know. Only a new status changes it, so that a heartbeat writes nothing.
     pub(super) state: CheckState,

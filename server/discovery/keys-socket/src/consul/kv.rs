@@ -117,7 +117,7 @@ pub(super) async fn respond(caller: Option<&Caller>, head: &Parts, body: Incomin
     let container = caller.container();
     let Some(directory) = container.scope.write.first() else {
         return Err(Refusal::denied(
-            caller.named("an older version created it: recreate it"),
+            caller.named("it was created without keys of its own: recreate it"),
         ));
     };
     caller.admit(REQUEST_COST).await?;

@@ -99,7 +99,7 @@ pub(super) struct State {
     pub(super) records: BTreeMap<u16, Record>,
     /// The exposed ports that the container has taken over.
     pub(super) taken_over: BTreeSet<u16>,
-    /// The container's first process, since an older version does not remove the file when it starts another.
+    /// The container's first process. A file of another run is ignored.
     pid: i64,
     /// The container's name.
     name: String,

@@ -152,7 +152,6 @@ fn status_for_error_code(number: u16) -> StatusCode {
         code::AUTH_FORBIDDEN => StatusCode::FORBIDDEN,
         code::AUTH_NOT_FOUND => StatusCode::NOT_FOUND,
         code::AUTH_CONFLICT => StatusCode::CONFLICT,
-        code::UNSUPPORTED_BY_MEMBER => StatusCode::SERVICE_UNAVAILABLE,
         code::RAFT_INTERNAL | code::LEADER_ELECTION => StatusCode::INTERNAL_SERVER_ERROR,
         _ => StatusCode::BAD_REQUEST,
     }

@@ -2,9 +2,9 @@
 //! variables, and any client can take a backup while auth is disabled. Each value is encrypted with a key
 //! derived from the CA's private key (`docs/adr/0027-secrets-of-a-cluster.md`).
 
-use crate::host_access::{cluster_directory, list_hosts};
+use crate::host_access::cluster_directory;
 use berth_store::{Key, Store, Value};
-use berth_wire::cluster::{DIRECTORY, SECRETS_FACT};
+use berth_wire::cluster::DIRECTORY;
 use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, NONCE_LEN, Nonce};
 use ring::{hkdf, rand};
 use rustls_pki_types::PrivateKeyDer;
@@ -25,10 +25,6 @@ pub(crate) fn protect_secrets(store: &mut Store, ca_keys: Option<&Path>, backup_
         }
         return Some(false);
     };
-    if let Some(host) = find_host_lacking_encryption(store) {
-        tracing::warn!(host, "backups are not encrypted until this host is upgraded or removed");
-        return Some(false);
-    }
     let key = derive_keys(file, backup_id).into_iter().next()?;
     store.replace_values(&directory, |name, value| encrypt_value(&key, name, value))?;
     Some(true)
@@ -41,14 +37,6 @@ pub(super) fn decrypt(store: &Store, ca_keys: &Path, backup_id: &str) -> Option<
         store.replace_values(&cluster_directory(), |name, value| decrypt_value(key, name, value))?;
         Some(store)
     })
-}
-
-/// Returns the name of a host whose Berth version is too old to create or restore an encrypted backup, if there is one.
-pub(crate) fn find_host_lacking_encryption(store: &Store) -> Option<String> {
-    list_hosts(&store.view())
-        .into_iter()
-        .find(|host| !host.supports(SECRETS_FACT))
-        .map(|host| host.name)
 }
 
 /// Derives a backup-specific encryption key from each private key in the file.

@@ -16,7 +16,6 @@ use std::path::Path;
 fn header() -> BackupHeader {
     BackupHeader {
         encrypted: false,
-        outdated_host: None,
         id: "1".to_owned(),
         cluster: "c".to_owned(),
         member: "m".to_owned(),

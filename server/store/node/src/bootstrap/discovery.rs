@@ -29,7 +29,7 @@ const MAX_RESPONSE_BYTES: usize = 256 << 10;
 
 /// A failed discovery request. All variants but `Fatal` are retried.
 #[derive(Debug, thiserror::Error)]
-enum DiscoveryError {
+pub(super) enum DiscoveryError {
     #[error("{0}")]
     Fatal(#[from] BootstrapError),
     #[error("cannot connect")]
@@ -44,8 +44,8 @@ enum DiscoveryError {
     InvalidResponse,
     #[error("status {0}")]
     Status(StatusCode),
-    #[error("proxy CONNECT failed: {0}")]
-    Proxy(&'static str),
+    #[error("proxy CONNECT failed: status {0}")]
+    Proxy(StatusCode),
 }
 
 /// HTTP client for the discovery directory.
@@ -247,7 +247,7 @@ impl DiscoveryClient {
         };
 
         if self.proxy.is_some() {
-            tunnel::open(&mut socket, &self.address).await?;
+            socket = tunnel::open(socket, &self.address).await?;
         }
         let host = self.address.rsplit_once(':').map_or("", |(host, _)| host);
         Ok(PeerStream::Secure(Box::new(tls.connect(socket, host).await?)))
@@ -288,15 +288,6 @@ impl DiscoveryClient {
         let body = Limited::new(response.into_body(), MAX_RESPONSE_BYTES).collect().await;
         driver.abort();
         Ok((status, body.map_err(|_| DiscoveryError::InvalidResponse)?.to_bytes()))
-    }
-}
-
-impl From<tunnel::TunnelError> for DiscoveryError {
-    fn from(tunnel_error: tunnel::TunnelError) -> DiscoveryError {
-        match tunnel_error {
-            tunnel::TunnelError::Io(error) => DiscoveryError::Io(error),
-            tunnel::TunnelError::Refused(reason) => DiscoveryError::Proxy(reason),
-        }
     }
 }
 

@@ -1,32 +1,19 @@
 //! HTTP proxy support for reaching a discovery service.
 
+use super::discovery::DiscoveryError;
 use crate::error::BootstrapError;
-use std::io;
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use http::{Request, header};
+use hyper::client::conn::http1;
+use hyper_util::rt::TokioIo;
 use tokio::net::TcpStream;
 
 /// The port used when the HTTP proxy's address has none.
 const DEFAULT_PORT: u16 = 80;
-/// Size limit for the headers of the proxy's CONNECT response.
-const MAX_HEADER_BYTES: usize = 8 << 10;
 
 /// The address of an HTTP proxy.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct HttpProxy {
     pub(crate) address: String,
-}
-
-/// Failure to open a CONNECT tunnel.
-#[derive(Debug)]
-pub(crate) enum TunnelError {
-    Io(io::Error),
-    Refused(&'static str),
-}
-
-impl From<io::Error> for TunnelError {
-    fn from(error: io::Error) -> TunnelError {
-        TunnelError::Io(error)
-    }
 }
 
 impl HttpProxy {
@@ -51,30 +38,61 @@ impl HttpProxy {
     }
 }
 
-/// Opens a CONNECT tunnel to `host:port` on a socket connected to the proxy.
-pub(crate) async fn open(socket: &mut TcpStream, address: &str) -> Result<(), TunnelError> {
-    let request = format!("CONNECT {address} HTTP/1.1\r\nHost: {address}\r\n\r\n");
-    socket.write_all(request.as_bytes()).await?;
-    let mut header = Vec::new();
-    // Read byte by byte so as not to consume tunnel data after the headers. Requests are few, so this is cheap enough.
-    while !header.ends_with(b"\r\n\r\n") {
-        if header.len() >= MAX_HEADER_BYTES {
-            return Err(TunnelError::Refused("response headers exceed the size limit"));
-        }
-        header.push(socket.read_u8().await?);
+/// Turns a socket that is connected to the proxy into a tunnel to `address`, which is `host:port`.
+pub(super) async fn open(socket: TcpStream, address: &str) -> Result<TcpStream, DiscoveryError> {
+    let request = Request::connect(address).header(header::HOST, address);
+    let request = request.body(String::new()).map_err(std::io::Error::other)?;
+
+    let (mut sender, connection) = http1::handshake(TokioIo::new(socket)).await?;
+    // The task ends with the upgrade, or when `sender` is dropped.
+    berth_futures::spawn(connection.with_upgrades());
+    let response = sender.send_request(request).await?;
+    if !response.status().is_success() {
+        return Err(DiscoveryError::Proxy(response.status()));
     }
-    let mut tokens = header.split(|byte| *byte == b' ');
-    let is_http = tokens.next().is_some_and(|token| token.starts_with(b"HTTP/1."));
-    match tokens.next() {
-        Some([b'2', ..]) if is_http => Ok(()),
-        Some(_) if is_http => Err(TunnelError::Refused("request refused")),
-        Some(_) | None => Err(TunnelError::Refused("response is not HTTP")),
-    }
+
+    // In TLS the client speaks first, so hyper has read nothing of the tunnel.
+    let tunnel = hyper::upgrade::on(response).await?.downcast::<TokioIo<TcpStream>>();
+    Ok(tunnel.map_err(|_| DiscoveryError::InvalidResponse)?.io.into_inner())
 }
 
 #[cfg(test)]
 mod tests {
-    use super::HttpProxy;
+    use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
+    use tokio::net::TcpListener;
+
+    use super::*;
+
+    /// Asks a proxy that sends `response` and then echoes.
+    async fn open_with(response: &'static str) -> Result<TcpStream, DiscoveryError> {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let socket = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+        tokio::spawn(async move {
+            let (reader, mut writer) = listener.accept().await.unwrap().0.into_split();
+            let (mut reader, mut head) = (BufReader::new(reader), String::new());
+            while reader.read_line(&mut head).await.unwrap() > 2 {}
+            assert_eq!(head, "CONNECT a.example:443 HTTP/1.1\r\nhost: a.example:443\r\n\r\n");
+
+            writer.write_all(response.as_bytes()).await.unwrap();
+            tokio::io::copy(&mut reader, &mut writer).await
+        });
+        open(socket, "a.example:443").await
+    }
+
+    #[tokio::test]
+    async fn a_tunnel_opens_unless_the_proxy_refuses() {
+        for response in [
+            "HTTP/1.0 200 Connection established\r\n\r\n",
+            "HTTP/1.1 200 OK\r\nConnection: close\r\nContent-Length: 0\r\n\r\n",
+        ] {
+            let mut tunnel = open_with(response).await.unwrap();
+            tunnel.write_u8(7).await.unwrap();
+            assert_eq!(tunnel.read_u8().await.unwrap(), 7);
+        }
+
+        let error = open_with("HTTP/1.1 403 No\r\n\r\n").await.unwrap_err();
+        assert_eq!(error.to_string(), "proxy CONNECT failed: status 403 Forbidden");
+    }
 
     #[test]
     fn parses_proxy_addresses() {

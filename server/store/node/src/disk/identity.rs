@@ -10,8 +10,7 @@ use std::path::Path;
 /// Data directory layout version. Unknown versions are rejected.
 const LAYOUT_VERSION: u64 = 1;
 
-/// Data directory layout version that also records the cluster's initial members. Older binaries must reject
-/// it, since they would assume a single-member cluster.
+/// Data directory layout version that also records the cluster's initial members. Layout 1 has a single one.
 const INITIAL_MEMBERS_VERSION: u64 = 2;
 
 /// Data directory layout version for a member that joined an existing cluster. The members known at join time

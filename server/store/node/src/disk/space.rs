@@ -47,7 +47,7 @@ impl SnapshotSpace {
 /// How much of the v2 event history a snapshot may have. Its 1,000 events can be far larger than the keys.
 pub(super) fn max_history_bytes(free: u64, snapshot: u64, history: u64) -> u64 {
     let headroom = free.saturating_sub(snapshot + SEGMENT_BYTES + RESERVED_DISK_SPACE_BYTES);
-    // 0.3.0 reads only snapshots with all events, so none is left out without need.
+    // Watchers resume from these events, so none is left out without need.
     if history <= headroom {
         return history;
     }

@@ -165,8 +165,8 @@ impl Handle {
         }
     }
 
-    /// Pushes large events out of the fixed-length v2 event history by proposing no-op writes, which members
-    /// of all Berth versions apply identically. The caller holds `trimming`.
+    /// Pushes large events out of the fixed-length v2 event history by proposing no-op writes.
+    /// The caller holds `trimming`.
     async fn trim_history(&self) -> Option<()> {
         for _ in 0..MAX_HISTORY_EVENTS / TRIM_BATCH_EVENTS {
             if !self.history_exceeds_bytes(self.shared.budget.shares.history / 2)

@@ -109,7 +109,6 @@ pub(crate) async fn serve_backup(
     let backup_header = BackupHeader {
         id,
         encrypted,
-        outdated_host: secrets::find_host_lacking_encryption(&snapshot.store).filter(|_| !encrypted),
         cluster: format!("{:x}", app.handle.identity.cluster),
         member: app.member_id.clone(),
         name: app.name.clone(),

@@ -30,7 +30,7 @@ pub(crate) struct ClusterInfo {
     /// The initial cluster token, if known.
     pub(crate) token: Option<String>,
     pub(crate) members: Vec<MemberInfo>,
-    /// Whether the cluster has a leader, and thus a quorum. Not sent by older versions.
+    /// Whether the cluster has a leader, and thus a quorum.
     #[serde(default)]
     pub(crate) led: bool,
 }

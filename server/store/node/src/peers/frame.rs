@@ -7,8 +7,9 @@ use std::io;
 use tokio::io::{AsyncRead, AsyncReadExt as _};
 
 /// The supported range of peer protocol versions. Two peers use the highest common version, which also
-/// determines the store commands that both understand ([`berth_store::Kind::feature_level`]).
-pub(crate) const PROTOCOL_VERSION_RANGE: (u16, u16) = (1, 4);
+/// determines the store commands that both understand ([`berth_store::Kind::feature_level`]). Every command needs at
+/// most the lowest version, so any may be proposed.
+pub(crate) const PROTOCOL_VERSION_RANGE: (u16, u16) = (4, 4);
 
 /// Protocol identifier in the hello frame, to reject unrelated traffic.
 const PROTOCOL_NAME: &str = "berth-peer";
@@ -244,7 +245,7 @@ pub(crate) struct Hello {
     pub(crate) birth: u64,
     pub(crate) stream: StreamKind,
     pub(crate) about: MemberAttributes,
-    /// Whether the caller's cluster has a leader, and thus a quorum. Not sent by older versions.
+    /// Whether the caller's cluster has a leader, and thus a quorum.
     #[serde(default)]
     pub(crate) led: bool,
 }

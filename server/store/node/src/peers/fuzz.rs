@@ -70,7 +70,7 @@ fn sample_frames() -> Vec<Vec<u8>> {
     };
     let hello = Hello {
         protocol: Hello::protocol_name(),
-        versions: (1, 1),
+        versions: (4, 4),
         cluster: 7,
         from: 2,
         to: 1,
@@ -80,14 +80,14 @@ fn sample_frames() -> Vec<Vec<u8>> {
         led: true,
     };
     let accept = HandshakeAccepted {
-        version: 1,
+        version: 4,
         birth: 6,
         about,
     };
 
     let request = ClusterInfoRequest {
         protocol: Hello::protocol_name(),
-        versions: (1, 1),
+        versions: (4, 4),
     };
     let reason = RejectReason::Busy;
 
@@ -107,7 +107,7 @@ fn payload_decodes(kind: FrameKind, payload: &[u8]) -> bool {
     match kind {
         FrameKind::Hello => serde_json::from_slice::<Hello>(payload).is_ok_and(|hello| {
             let negotiated = hello.common_version();
-            negotiated.is_none_or(|version| version == 1)
+            negotiated.is_none_or(|version| version == 4)
         }),
         FrameKind::Accept => serde_json::from_slice::<HandshakeAccepted>(payload).is_ok(),
         FrameKind::Refuse => serde_json::from_slice::<HandshakeRejected>(payload).is_ok(),

@@ -1,5 +1,5 @@
 //! WAL space status, exchanged in the top two bits of the ping payload. The payload is a microsecond
-//! timestamp that never reaches those bits. Older versions send zeros there and echo the bits unchanged.
+//! timestamp that never reaches those bits.
 
 use std::sync::atomic::{AtomicU8, Ordering};
 
@@ -84,8 +84,6 @@ mod tests {
                 (1_234_567, space)
             );
         }
-        // Older Berth versions send only a timestamp, which is read as "WAL space available".
-        assert_eq!(LogSpace::from_ping(&1_234_567_u64.to_be_bytes()), LogSpace::Available);
         assert_eq!(AtomicLogSpace::default().get(), LogSpace::Unknown);
     }
 }

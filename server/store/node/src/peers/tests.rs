@@ -76,6 +76,7 @@ fn handshake_rejects_mismatches_and_replaced_data_dir() {
     assert_eq!(validate(|hello| hello.to = 3), Err(RejectReason::Address));
     assert_eq!(validate(|hello| hello.from = 1), Err(RejectReason::Address));
     assert_eq!(validate(|hello| hello.versions = (90, 99)), Err(RejectReason::Version));
+    assert_eq!(validate(|hello| hello.versions = (1, 3)), Err(RejectReason::Version));
     assert_eq!(validate(|hello| hello.protocol.clear()), Err(RejectReason::Version));
     assert_eq!(validate(|_| ()), Ok(4));
     assert_eq!(validate(|hello| hello.birth = 6), Err(RejectReason::OtherData));
@@ -283,35 +284,6 @@ fn messages_to_slow_peer_arrive_intact_and_in_order() {
     let result = runtime.block_on(task).expect("the sender task finished");
     // The test's reading side may disconnect first, so a frame error is also acceptable.
     assert!(matches!(result, Ok(()) | Err(LinkError::Frame(_))), "{result:?}");
-}
-
-#[test]
-fn feature_level_requires_support_from_all_members() {
-    let dir = tempfile::tempdir().expect("a directory");
-    let cluster = cluster(&dir);
-    let missing = || cluster.member_below_feature_level(2, 1);
-    assert_eq!(missing().as_deref(), Some("b"), "no handshakes yet");
-    assert_eq!(cluster.member_below_feature_level(2, 2), None, "the log proves it");
-    assert_eq!(
-        cluster.member_below_feature_level(3, 2).as_deref(),
-        Some("b"),
-        "the log does not prove a higher level"
-    );
-    cluster.validate_hello(hello(|_| ())).expect("handshake accepted");
-    assert_eq!(missing().as_deref(), Some("c"));
-    let third = |highest| hello(|hello| (hello.from, hello.birth, hello.versions) = (3, 9, (1, highest)));
-    assert_eq!(cluster.validate_hello(third(1)), Ok(1));
-    assert_eq!(missing().as_deref(), Some("c"), "the peer runs an older version");
-    cluster.validate_hello(third(2)).expect("upgraded");
-    assert_eq!(missing(), None);
-    cluster.validate_hello(third(1)).expect("handshake accepted");
-    assert_eq!(missing().as_deref(), Some("c"), "the peer was downgraded");
-    let proved = cluster.member_below_feature_level(2, 2);
-    assert_eq!(
-        proved.as_deref(),
-        Some("c"),
-        "the handshake takes precedence over the log"
-    );
 }
 
 /// The serialized `StreamKind` names are part of the peer protocol, so they must not change between versions.

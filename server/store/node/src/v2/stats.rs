@@ -6,15 +6,14 @@ use crate::metrics::Metrics;
 use crate::peers::PeerStats;
 use axum::extract::State;
 use axum::response::{IntoResponse, Response};
+use berth_wire::duration;
 use berth_replica::Role;
 use berth_wire::maps::CollectMap as _;
 use http::{HeaderValue, Method, header};
 use serde::Serialize;
 use std::collections::BTreeMap;
-use std::fmt::Write as _;
 use std::sync::Arc;
 use std::time::Duration;
-use time::format_description::well_known::Rfc3339;
 
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
@@ -42,17 +41,16 @@ pub(crate) async fn serve_self_stats(State(app): State<Arc<AppState>>, method: M
     let status = app.handle.latest_state().status;
     let cluster = &app.handle.cluster;
     let leader_changed_at = Duration::from_millis(cluster.leader_changed_at());
-    let timestamp = |timestamp: time::OffsetDateTime| timestamp.format(&Rfc3339).unwrap_or_default();
     let (sent, received) = cluster.append_message_counts();
     Ok(json_response(&SelfStats {
         name: app.name.clone(),
         id: app.member_id.clone(),
         state: role_name(status.role),
-        start_time: timestamp(app.started),
+        start_time: app.started.to_string(),
         leader_info: LeaderInfo {
             leader: format!("{:x}", status.leader),
-            uptime: format_go_duration(app.handle.clock.uptime().saturating_sub(leader_changed_at)),
-            start_time: timestamp(app.started + leader_changed_at),
+            uptime: duration::like_go(app.handle.clock.uptime().saturating_sub(leader_changed_at)),
+            start_time: (app.started + leader_changed_at).to_string(),
         },
         recv_append_request_cnt: received,
         send_append_request_cnt: sent,
@@ -185,62 +183,4 @@ fn json_response(document: &impl Serialize) -> Response {
     let json = HeaderValue::from_static("application/json");
     let body = serde_json::to_string(document).unwrap_or_default();
     ([(header::CONTENT_TYPE, json)], body).into_response()
-}
-
-/// Formats a duration like Go: `1h2m3.4s`, `850ms`.
-fn format_go_duration(duration: Duration) -> String {
-    let nanos = duration.as_nanos();
-    if nanos < 1_000_000_000 {
-        let (unit, name) = match nanos {
-            0 => return "0s".to_owned(),
-            1..1_000 => (1, "ns"),
-            1_000..1_000_000 => (1_000, "µs"),
-            _ => (1_000_000, "ms"),
-        };
-        return format_decimal(nanos, unit) + name;
-    }
-    let seconds = duration.as_secs();
-    let mut text = String::new();
-    if seconds >= 3_600 {
-        // Ignore the result: writing to a `String` cannot fail.
-        let _ = write!(text, "{}h", seconds / 3_600);
-    }
-    if seconds >= 60 {
-        let _ = write!(text, "{}m", seconds / 60 % 60);
-    }
-    let rest = nanos - u128::from(seconds / 60 * 60) * 1_000_000_000;
-    text + &format_decimal(rest, 1_000_000_000) + "s"
-}
-
-/// Formats `number / unit` without trailing zeros. `unit` must be a power of ten.
-fn format_decimal(number: u128, unit: u128) -> String {
-    let (whole, part) = (number / unit, number % unit);
-    if part == 0 {
-        return whole.to_string();
-    }
-    let digits = (unit + part).to_string();
-    format!("{whole}.{}", digits[1..].trim_end_matches('0'))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::format_go_duration;
-    use std::time::Duration;
-
-    #[test]
-    fn duration_format_matches_go() {
-        for (nanos, text) in [
-            (0, "0s"),
-            (999, "999ns"),
-            (1_500, "1.5µs"),
-            (850_000_000, "850ms"),
-            (1_000_000_000, "1s"),
-            (61_050_000_000, "1m1.05s"),
-            (3_082_259_762_353, "51m22.259762353s"),
-            (3_723_400_000_000, "1h2m3.4s"),
-            (3_600_000_000_000, "1h0m0s"),
-        ] {
-            assert_eq!(format_go_duration(Duration::from_nanos(nanos)), text);
-        }
-    }
 }

@@ -58,10 +58,6 @@ async fn try_respond(
     });
 
     let kind = Kind::Transaction(transaction);
-    if let Some(name) = app.handle.incompatible_member(&kind) {
-        let cause = format!("member {name} does not know transactions, or has not connected yet");
-        return Err(request_error(code::UNSUPPORTED_BY_MEMBER, cause).into());
-    }
     let reply = app
         .handle
         .propose_as(state.account.connection_class(), kind, Permit::default())

@@ -17,17 +17,11 @@ use crate::requests::SharedNodeState;
 use crate::v3_shared::ServingState;
 use berth_etcd3::{Done, Error, ResponseHeader};
 use berth_mvcc::{HiddenKeys, Keyspace, TxnOutcome};
-use berth_store::{Auth, Caller, CallerPermissions, Kind, V3_FEATURE_LEVEL, V3Command, V3Write};
+use berth_store::{Auth, Caller, CallerPermissions, Kind, V3Command, V3Write};
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt as _, stream};
 use http::HeaderMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
-
-/// How many times, and how often, an RPC polls while waiting for all members to report their versions. The
-/// total is long enough for members that start together to connect.
-const MAX_VERSION_POLLS: usize = 100;
-const VERSION_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Memory overhead per metadata entry, excluding its name and value.
 const METADATA_OVERHEAD_BYTES: usize = 128;
@@ -166,15 +160,6 @@ impl Call {
             .pin_store_version(self.shared().published.load().view.memory_bytes())
     }
 
-    /// Whether all members run a Berth version that supports this feature level (command set version).
-    pub(super) fn cluster_supports(&self, level: u16) -> bool {
-        self.app
-            .handle
-            .cluster
-            .member_below_feature_level(level, self.shared().published.load().level)
-            .is_none()
-    }
-
     /// Encodes a unary response. Memory is reserved first, because encoding copies values that until then are
     /// shared with the store.
     pub(super) async fn respond(&self, message: &impl ApiMessage) -> Reply {
@@ -213,8 +198,8 @@ impl Call {
             .any(|name| self.headers.get(*name).is_some_and(|value| value == "true"))
     }
 
-    /// Checks that the call may proceed. With `uses_keyspace`, all members must support v3, since an older
-    /// one would crash on the first v3 entry.
+    /// Checks that the call may proceed. With `uses_keyspace`, a member that has just started must also
+    /// have caught up.
     pub(super) async fn check_can_serve(&self, uses_keyspace: bool) -> Result<(), RpcFailure> {
         let handle = &self.app.handle;
         handle.check_serves_clients()?;
@@ -236,25 +221,7 @@ impl Call {
                 .map_err(|_| Error::Timeout)?;
         }
 
-        // `assumed_level` stands in for the members that have not sent a handshake yet.
-        let all_support_v3 = |assumed_level| {
-            let outdated = handle
-                .cluster
-                .member_below_feature_level(V3_FEATURE_LEVEL, assumed_level);
-            outdated.is_none()
-        };
-        for _ in 0..MAX_VERSION_POLLS {
-            let confirmed_level = self.shared().published.load().level;
-            if confirmed_level >= V3_FEATURE_LEVEL || all_support_v3(confirmed_level) {
-                return Ok(());
-            }
-            // Waiting cannot help once a member has reported an older version.
-            if !all_support_v3(V3_FEATURE_LEVEL) {
-                break;
-            }
-            Box::pin(tokio::time::sleep(VERSION_POLL_INTERVAL)).await;
-        }
-        Err(Error::NotCapable.into())
+        Ok(())
     }
 
     /// Fails fast if the member has been without a leader for a while, so that the client tries another.

@@ -29,7 +29,6 @@ pub(crate) async fn run_auto_compaction(handle: Handle, policy: AutoCompaction) 
 
     loop {
         tokio::time::sleep(interval).await;
-        super::token::create_secret_if_due(&handle).await;
         compactor.quota = handle.shared.v3.quota();
 
         let due = {

@@ -13,7 +13,7 @@ use berth_etcd3::kv::{
 use berth_etcd3::{Done, Error, Message as _, ResponseHeader};
 use berth_grpc::Code;
 use berth_mvcc::{Keyspace, OpResult, TxnCost, TxnOutcome, Version, check_txn};
-use berth_store::{Caller, CallerPermissions, RANGE_READ_OVERHEAD_BYTES, TXN_LIMITS_FEATURE_LEVEL, V3Write};
+use berth_store::{Caller, CallerPermissions, RANGE_READ_OVERHEAD_BYTES, V3Write};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -203,7 +203,7 @@ fn txn_work_limit(keyspace: &Keyspace) -> u64 {
 }
 
 /// Proposes a write transaction after checking its cost against the current state. The state may change
-/// before it is applied, so the cost limits are also put in the log entry, if all members support that.
+/// before it is applied, so the cost limits are also put in the log entry.
 /// `permit` is the slot for costly transactions, if the caller has taken it already.
 async fn write_within_limits(
     call: &Call,
@@ -213,13 +213,7 @@ async fn write_within_limits(
 ) -> Result<WriteResult, RpcFailure> {
     let keyspace = || Arc::clone(call.shared().published.load().view.v3());
     let quota = call.shared().limits.v3.quota_bytes;
-    let limited = |txn, max_steps| {
-        if call.cluster_supports(TXN_LIMITS_FEATURE_LEVEL) {
-            V3Write::LimitedTxn { txn, max_steps, quota }
-        } else {
-            V3Write::Txn(txn)
-        }
-    };
+    let limited = |txn, max_steps| V3Write::LimitedTxn { txn, max_steps, quota };
 
     if permit.is_none() && keyspace().check_cost(&txn, MAX_CHEAP_TXN_STEPS, quota).is_ok() {
         match call

@@ -5,16 +5,11 @@
 
 use super::call::Call;
 use super::failure::RpcFailure;
-use crate::handle::Handle;
-use crate::published::PublishedState;
 use crate::token_expiry::TokenExpiry;
 use base64::Engine as _;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD as BASE64;
 use berth_etcd3::Error;
-use berth_store::{
-    Auth, Caller, Kind, NO_PASSWORD, TXN_LIMITS_FEATURE_LEVEL, TokenKey, User, V3_FEATURE_LEVEL, V3Command, V3Write,
-    View,
-};
+use berth_store::{Auth, Caller, NO_PASSWORD, TokenKey, User, V3Write, View};
 use ring::{hmac, rand};
 
 fn new_secret() -> Option<V3Write> {
@@ -23,53 +18,21 @@ fn new_secret() -> Option<V3Write> {
     )))
 }
 
-/// On the leader, creates the token signing secret as soon as possible rather than at the first login.
-/// Without the secret, a restarted member that does not know all members' versions yet would accept legacy
-/// tokens, signed with the password hash alone.
-pub(super) async fn create_secret_if_due(handle: &Handle) {
-    let is_due = {
-        let PublishedState {
-            view, status, level, ..
-        } = &*handle.latest_state();
-        let is_needed = view.auth().is_enabled() && view.token_key().is_none() && *level >= V3_FEATURE_LEVEL;
-        is_needed
-            && status.leader == status.id
-            && handle
-                .cluster
-                .member_below_feature_level(TXN_LIMITS_FEATURE_LEVEL, *level)
-                .is_none()
-    };
-    if is_due && let Some(write) = new_secret() {
-        // Ignore a failed proposal: the next periodic check tries to create the secret again.
-        drop(
-            handle
-                .propose(Kind::V3(V3Command {
-                    caller: Caller::Cluster,
-                    write,
-                }))
-                .await,
-        );
-    }
-}
-
 pub(super) struct Signer<'a> {
     expiry: &'a TokenExpiry,
     cluster: u64,
-    /// The cluster's token signing secret. `None` while some member may run an older version, which signs
-    /// with the password hash alone.
-    secret: Option<TokenKey>,
+    /// The cluster's token signing secret.
+    secret: TokenKey,
 }
 
 impl<'a> Signer<'a> {
-    /// Builds the token signer from the secret in the store. `None` if all members support a signing secret
-    /// but none has been created yet; no token is valid then.
+    /// Builds the token signer from the secret in the store. `None` if there is none yet; no token is valid then.
     pub(super) fn from_view(call: &'a Call, view: &View) -> Option<Self> {
-        let signer = Signer {
+        Some(Signer {
             expiry: &call.app.token_expiry,
             cluster: call.app.handle.identity.cluster,
-            secret: view.token_key().copied(),
-        };
-        (signer.secret.is_some() || !call.cluster_supports(TXN_LIMITS_FEATURE_LEVEL)).then_some(signer)
+            secret: *view.token_key()?,
+        })
     }
 
     /// Returns the token signer for a login, first creating the cluster's signing secret if there is none.
@@ -113,8 +76,7 @@ impl<'a> Signer<'a> {
     }
 
     fn key_and_message(&self, user: &User, issued: Option<u64>) -> (hmac::Key, Vec<u8>) {
-        let secret = self.secret.as_ref().map_or(&[][..], |secret| &secret.0);
-        let key = hmac::Key::new(hmac::HMAC_SHA256, &[secret, user.hash.as_bytes()].concat());
+        let key = hmac::Key::new(hmac::HMAC_SHA256, &[&self.secret.0[..], user.hash.as_bytes()].concat());
 
         let mut message = [&self.cluster.to_be_bytes(), user.name.as_bytes()].concat();
         if let Some(issued) = issued {

@@ -6,7 +6,7 @@ use std::time::Duration;
 use berth_scheduler::volumes::backups::{Maintenance, cluster_job_host, store_maintenance, succession_tags};
 use berth_scheduler::volumes::restores::{RestorePhase, VolumeRestore};
 use berth_scheduler::volumes::successions::Lineage;
-use berth_scheduler::{State, Stored};
+use berth_scheduler::{Scope, State, Stored};
 use berth_volumes::pause;
 use berth_volumes::restic::{Restic, ResticError};
 use berth_wire::ids::HostId;
@@ -156,7 +156,7 @@ pub(crate) async fn maintain(agent: Arc<AgentState>) {
 /// The maintenance that `host` should be running. It yields to a download, which holds no lock against pruning.
 fn due_on<'a>(state: &'a State, host: &HostId) -> Option<&'a Stored<Maintenance>> {
     let maintenance = state.backups.saving().and(state.backups.maintenance.as_ref())?;
-    let is_due = maintenance.is_due(now()) && cluster_job_host(state) == Some(host);
+    let is_due = maintenance.is_due(now()) && cluster_job_host(state) == Some(host) && !state.is_held(Scope::Backups);
     let mut restores = state.restores.unfinished.values();
     (is_due && restores.all(|restore| restore.phase != RestorePhase::Downloading)).then_some(maintenance)
 }

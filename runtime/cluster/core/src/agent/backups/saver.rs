@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
+use berth_scheduler::Scope;
 use berth_futures::spawn_blocking;
 use berth_scheduler::volumes::backups::SavedVolume;
 use berth_scheduler::volumes::backups::saver::{LocalCopy, Saver};
@@ -62,6 +63,7 @@ impl Jobs {
     async fn refresh(&mut self, agent: &AgentState) -> Result<Arc<View>, ClusterError> {
         agent.store.require_synced()?;
         let view = agent.store.snapshot();
+        view.require_readable(Scope::Backups)?;
         self.update_notes(agent).await;
 
         let copies = list_copies(agent).await?;

@@ -1,10 +1,11 @@
 //! Drains a retired task: it keeps serving until no client is sent to it any more, and its connections have closed.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
+use berth_wire::tcp_table::{self, Socket};
 use berth_futures::boxed;
 use berth_scheduler::network::BalancerTask;
 use berth_scheduler::services::{Service, Task, TaskRef, TaskReport};
@@ -28,13 +29,6 @@ const TRAEFIK_DRAIN: Duration = Duration::from_secs(3);
 
 /// The proxies hold new requests while a route's only task drains. Its successor needs the rest of their 10 s.
 const LAST_TASK_DRAIN: Duration = Duration::from_secs(2);
-
-/// The length of an address in `/proc/net/tcp`.
-const IPV4_DIGITS: usize = 8;
-/// The number of LISTEN in `/proc/net/tcp`.
-const LISTEN_STATE: &str = "0A";
-/// The states in which a response may be unsent: ESTABLISHED, SYN_RECV, FIN_WAIT1, CLOSE_WAIT.
-const OPEN_STATES: [&str; 4] = ["01", "03", "04", "08"];
 
 /// Returns when all tasks may get their stop signal, once the host has announced its shutdown.
 pub(crate) async fn drain_all(agent: &Arc<AgentState>) {
@@ -78,7 +72,7 @@ pub(super) async fn drain(agent: &AgentState, id: &TaskId) {
     let started = Instant::now();
     while started.elapsed() < limits.max && is_worth_draining(agent, task) {
         if started.elapsed() >= limits.min {
-            let is_busy = has_own_network && has_clients(&read_sockets(report.pid).await);
+            let is_busy = has_own_network && has_clients(&read_sockets(report.pid).await.unwrap_or_default());
             if !is_busy {
                 return;
             }
@@ -177,31 +171,15 @@ fn leads_to(entry: &BalancerTask, host: &HostId, report: &TaskReport) -> bool {
     entry.is_endpoint && entry.host == *host && (has_overlay_addresses || has_mesh_address)
 }
 
-/// The TCP socket tables of a process's network namespace. One is missing without IPv6, and both after an exit.
-pub(crate) async fn read_sockets(pid: i64) -> String {
-    let read = move |table: &str| std::fs::read_to_string(format!("/proc/{pid}/net/{table}")).unwrap_or_default();
-    let tables = berth_futures::spawn_blocking(move || read("tcp") + &read("tcp6"));
-    tables.await.unwrap_or_default()
-}
-
-/// The local address, port and state of each socket in the tables, all in hexadecimal.
-fn sockets(tables: &str) -> impl Iterator<Item = (&str, &str, &str)> {
-    tables.lines().filter_map(|line| {
-        let mut columns = line.split_whitespace();
-        let (address, port) = columns.nth(1)?.rsplit_once(':')?;
-        Some((address, port, columns.nth(1)?))
-    })
-}
-
-/// An address of the tables, which print it as words in the host's byte order.
-fn parse_address(address: &str) -> Option<IpAddr> {
-    let words = (0..address.len()).step_by(IPV4_DIGITS);
-    let words = words.filter_map(|at| u32::from_str_radix(address.get(at..at + IPV4_DIGITS)?, 16).ok());
-    let bytes = Vec::from_iter(words.flat_map(u32::to_ne_bytes));
-    match bytes[..] {
-        [a, b, c, d] => Some(IpAddr::from([a, b, c, d])),
-        _ => Some(IpAddr::from(<[u8; 16]>::try_from(bytes).ok()?).to_canonical()),
-    }
+/// The TCP sockets of a process's network namespace; `None` after its exit.
+pub(crate) async fn read_sockets(pid: i64) -> Option<Vec<Socket>> {
+    let read = move |table: &str| std::fs::read_to_string(format!("/proc/{pid}/net/{table}"));
+    let sockets = berth_futures::spawn_blocking(move || {
+        // The second table is missing without IPv6.
+        let tables = read("tcp").ok()? + &read("tcp6").unwrap_or_default();
+        Some(tcp_table::parse(&tables).collect())
+    });
+    sockets.await.ok()?
 }
 
 /// Whether the engine listens there inside a container: for DNS, for the keys, or for a linked service.
@@ -211,16 +189,18 @@ fn is_of_engine(address: IpAddr) -> bool {
 }
 
 /// The addresses and ports on which the container's own processes listen.
-fn own_listeners(tables: &str) -> impl Iterator<Item = (IpAddr, u16)> {
-    sockets(tables).filter_map(|(address, port, state)| {
-        let (address, port) = (parse_address(address)?, u16::from_str_radix(port, 16).ok()?);
-        (state == LISTEN_STATE && !is_of_engine(address)).then_some((address, port))
-    })
+fn own_listeners(sockets: &[Socket]) -> impl Iterator<Item = SocketAddr> {
+    listeners(sockets).filter(|address| !is_of_engine(address.ip()))
+}
+
+fn listeners(sockets: &[Socket]) -> impl Iterator<Item = SocketAddr> {
+    let listening = sockets.iter().filter(|socket| socket.state == tcp_table::State::Listen);
+    listening.map(|socket| socket.local)
 }
 
 /// Whether the container listens on any port.
-pub(super) fn has_listener(tables: &str) -> bool {
-    own_listeners(tables).next().is_some()
+pub(super) fn has_listener(sockets: &[Socket]) -> bool {
+    own_listeners(sockets).next().is_some()
 }
 
 /// How a container listens on a port, from worst to best.
@@ -232,10 +212,10 @@ pub(crate) enum Listener {
     Reachable,
 }
 
-pub(crate) fn listener_on(tables: &str, wanted: u16) -> Listener {
-    let on_port = own_listeners(tables).filter(|(_, port)| *port == wanted);
-    let listeners = on_port.map(|(address, _)| {
-        if address.is_loopback() {
+pub(crate) fn listener_on(sockets: &[Socket], wanted: u16) -> Listener {
+    let on_port = own_listeners(sockets).filter(|address| address.port() == wanted);
+    let listeners = on_port.map(|address| {
+        if address.ip().is_loopback() {
             Listener::Loopback
         } else {
             Listener::Reachable
@@ -244,23 +224,19 @@ pub(crate) fn listener_on(tables: &str, wanted: u16) -> Listener {
     listeners.max().unwrap_or(Listener::Absent)
 }
 
-/// Whether the socket tables have an open connection on a listening port. In an overlay, a task need not declare
+/// Whether there is an open connection on a listening port. In an overlay, a task need not declare
 /// its ports.
-fn has_clients(tables: &str) -> bool {
-    let (mut listening, mut open) = (BTreeSet::new(), BTreeSet::new());
-    for (_, port, state) in sockets(tables) {
-        if state == LISTEN_STATE {
-            listening.insert(port);
-        } else if OPEN_STATES.contains(&state) {
-            open.insert(port);
-        }
-    }
-    !listening.is_disjoint(&open)
+fn has_clients(sockets: &[Socket]) -> bool {
+    let ports: BTreeSet<u16> = listeners(sockets).map(|address| address.port()).collect();
+    let mut open = sockets.iter().filter(|socket| socket.state.is_open());
+    open.any(|socket| ports.contains(&socket.local.port()))
 }
 
 #[cfg(test)]
 mod tests {
     use std::net::Ipv4Addr;
+
+    use berth_wire::tcp_table::State::{Established, HalfOpen, Listen, Other};
 
     use super::*;
 
@@ -278,58 +254,58 @@ mod tests {
         }
     }
 
+    fn socket(local: &str, state: tcp_table::State) -> Socket {
+        Socket {
+            local: local.parse().unwrap(),
+            remote: SocketAddr::from(([10, 0, 0, 1], 50_000)),
+            state,
+            inode: 1,
+        }
+    }
+
     #[test]
     fn only_open_inbound_connections_delay_a_stop() {
-        let listener = "  sl  local_address rem_address   st\n   0: 00000000:0050 00000000:0000 0A\n";
-        for (socket, expected) in [
-            ("", false),
-            ("1: 0200000A:0050 0100000A:D5A2 01", true),
-            ("1: 0200000A:0050 0100000A:D5A2 08", true),
-            ("1: 0200000A:0050 0100000A:D5A2 06", false),
-            ("1: 0200000A:D5A2 0100000A:0050 01", false),
-            ("1: 0200000A:0050", false),
+        let listener = socket("0.0.0.0:80", Listen);
+
+        assert!(!has_clients(&[listener]));
+        for (local, state, expected) in [
+            ("10.0.0.2:80", Established, true),
+            ("10.0.0.2:80", HalfOpen, true),
+            ("10.0.0.2:80", Other, false),
+            ("10.0.0.2:54690", Established, false),
         ] {
-            assert_eq!(has_clients(&format!("{listener}{socket}")), expected, "{socket}");
+            assert_eq!(has_clients(&[listener, socket(local, state)]), expected, "{local} {state:?}");
         }
     }
 
     #[test]
     fn only_the_container_itself_counts_as_listening() {
-        let ipv4 = |octets| format!("{:08X}", u32::from_ne_bytes(octets));
-        for (address, state, expected) in [
-            (ipv4([0, 0, 0, 0]), "0A", true),
-            (ipv4([127, 0, 0, 1]), "0A", true),
-            ("0".repeat(32), "0A", true),
-            (ipv4([127, 0, 0, 11]), "0A", false),
-            (ipv4([10, 0, 0, 2]), "01", false),
+        for (local, state, expected) in [
+            ("0.0.0.0:80", Listen, true),
+            ("127.0.0.1:80", Listen, true),
+            ("[::]:80", Listen, true),
+            ("127.0.0.11:80", Listen, false),
+            ("10.0.0.2:80", Established, false),
         ] {
-            assert_eq!(
-                has_listener(&format!("0: {address}:0050 0:0 {state}")),
-                expected,
-                "{address}"
-            );
+            assert_eq!(has_listener(&[socket(local, state)]), expected, "{local}");
         }
     }
 
     #[test]
     fn a_route_needs_its_port_beyond_loopback() {
-        let word = |octets| format!("{:08X}", u32::from_ne_bytes(octets));
-        let (any, localhost) = (word([0; 4]), word([127, 0, 0, 1]));
-        let mapped = "0".repeat(16) + &word([0, 0, 255, 255]) + &localhost;
-        for (addresses, port, expected) in [
-            (vec![any.clone()], 80, Listener::Reachable),
-            (vec![any], 81, Listener::Absent),
-            (vec![localhost.clone()], 80, Listener::Loopback),
-            (vec![localhost, word([10, 0, 0, 2])], 80, Listener::Reachable),
-            (vec![word([127, 0, 0, 11])], 80, Listener::Absent),
-            (vec![word([127, 0, 12, 1])], 80, Listener::Absent),
-            (vec![word([127, 0, 1, 1])], 80, Listener::Loopback),
-            (vec!["0".repeat(32)], 80, Listener::Reachable),
-            (vec!["0".repeat(24) + &word([0, 0, 0, 1])], 80, Listener::Loopback),
-            (vec![mapped], 80, Listener::Loopback),
+        for (addresses, expected) in [
+            ("0.0.0.0:80", Listener::Reachable),
+            ("0.0.0.0:81", Listener::Absent),
+            ("127.0.0.1:80", Listener::Loopback),
+            ("127.0.0.1:80 10.0.0.2:80", Listener::Reachable),
+            ("127.0.0.11:80", Listener::Absent),
+            ("127.0.12.1:80", Listener::Absent),
+            ("127.0.1.1:80", Listener::Loopback),
+            ("[::]:80", Listener::Reachable),
+            ("[::1]:80", Listener::Loopback),
         ] {
-            let lines = Vec::from_iter(addresses.iter().map(|address| format!("0: {address}:0050 0:0 0A")));
-            assert_eq!(listener_on(&lines.join("\n"), port), expected, "{addresses:?}");
+            let sockets = Vec::from_iter(addresses.split(' ').map(|local| socket(local, Listen)));
+            assert_eq!(listener_on(&sockets, 80), expected, "{addresses}");
         }
     }
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use berth_scheduler::services::agent::{LocalTasks, Observed};
 use berth_scheduler::services::{Desired, Port, Task, TaskSpec, swarm_id};
-use berth_scheduler::{Health, State};
+use berth_scheduler::{Scope, Health, State};
 use berth_wire::docker::ContainerInspect;
 use berth_wire::ids::TaskId;
 use berth_wire::network::{Cidr, parse_port_key};
@@ -151,6 +151,10 @@ impl TaskObserver {
 /// Removes the containers of known services that have neither a record nor a task, as when both were restored from
 /// backups. They would run beside their replacements.
 async fn remove_orphans(agent: &AgentState, state: &State) -> Result<(), ClusterError> {
+    if state.is_held(Scope::Owners) {
+        return Ok(());
+    }
+
     for container in agent.engines.local().containers().await? {
         let task = TaskId::new(&container.id);
         let label = |name: &str| container.labels.get(&format!("com.docker.swarm.{name}"));

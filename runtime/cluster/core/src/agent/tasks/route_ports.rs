@@ -97,7 +97,7 @@ impl RoutePorts {
                 continue;
             };
 
-            let listener = listener_on(&read_sockets(container.pid).await, expected.port);
+            let listener = listener_on(&read_sockets(container.pid).await.unwrap_or_default(), expected.port);
             if listener != Listener::Reachable {
                 let mut wait = earlier.remove(id).unwrap_or_default();
                 wait.judge(container, expected, listener, Instant::now());

@@ -116,7 +116,7 @@ impl SlowStarts {
         start.was_healthy |= health == Health::Healthy;
         start.is_unhealthy = health == Health::Unhealthy;
         if !start.was_healthy && should_listen(inspected) {
-            start.advance(inspected, has_listener(&read_sockets(pid).await));
+            start.advance(inspected, has_listener(&read_sockets(pid).await.unwrap_or_default()));
         }
     }
 

@@ -3,12 +3,13 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use berth_wire::duration;
 use berth_https::ReasonCount;
 use berth_wire::history::{Entry, EntryKind};
 use berth_wire::problems::{Severity, Subject, SubjectKind};
 use tokio::time::sleep;
 
-use super::{duration_text, new_entry};
+use super::{new_entry};
 use crate::cluster::JoinedHost;
 use crate::identity::machine::now;
 
@@ -130,7 +131,7 @@ impl Sums {
 }
 
 fn entry_of(host: &str, number: u64, kind: &Kind, sum: &Sum, now: i64) -> Entry {
-    let (count, status, period) = (sum.count, kind.status, duration_text(now - sum.began));
+    let (count, status, period) = (sum.count, kind.status, duration::rough(now - sum.began));
     let task = kind.task.as_ref().map(|task| format!(" at task {task}"));
     let text = format!(
         "requests failed on host {host} within {period}: {count} with {status}{}: {}",

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use berth_wire::duration;
 use berth_scheduler::State;
 use berth_scheduler::services::{Change, Phase, Release, Service, TaskRef, TaskState};
 use berth_wire::clock::NANOS_PER_SECOND;
@@ -10,7 +11,7 @@ use berth_wire::labels::STACK_LABEL;
 use berth_wire::problems::{Severity, Subject, SubjectKind};
 use berth_wire::releases::ReleaseOutcome;
 
-use super::{duration_text, new_entry};
+use super::{new_entry};
 
 fn subject_of(service: &Service) -> Subject {
     let stack = service.current.spec.labels.get(STACK_LABEL).map(String::as_str);
@@ -163,7 +164,7 @@ pub(super) fn run_entry(state: &State, service: &Service, iteration: u64) -> Opt
     if unfinished.is_empty() {
         let ended = completed().map(seconds_of).max()?;
         let began = tasks.iter().map(|task| task.task.created).min()? / NANOS_PER_SECOND;
-        let text = format!("run succeeded after {}", duration_text(ended - began));
+        let text = format!("run succeeded after {}", duration::rough(ended - began));
         return Some(entry("succeeded", ended, text));
     }
 

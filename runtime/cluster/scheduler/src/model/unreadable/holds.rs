@@ -23,6 +23,8 @@ pub enum Scope<'a> {
     Project(&'a str),
     /// Knowing that nothing uses a volume, image, network, secret, route or log. Every cleanup needs that.
     Owners,
+    /// Knowing which volumes are protected.
+    Protections,
     /// Knowing where the data of each volume is, and so moves and restores.
     Volumes,
     /// Saving, and deleting snapshots.
@@ -100,6 +102,7 @@ impl State {
                     | ("tasks", "task")
                     | ("containers", "request" | "place" | "report")
             ),
+            Scope::Protections => key.kind == "service-protections",
             Scope::Volumes => matches!(
                 (key.kind, key.id),
                 ("slot-volumes" | "volume-moves" | "volume-restores" | "status", _) | ("backups", "records")

@@ -172,7 +172,7 @@ impl Actions {
         self.shared.volumes.note_start(&container.id, &sources);
     }
 
-    /// Trusts the data of a container that an earlier engine has started. Its note stays if it misses its disk since.
+    /// Trusts the data of a container that a previous engine has started. Its note stays if it misses its disk since.
     pub(crate) fn note_running(&self, container: &Container) {
         let sources = self.lasting_sources(container);
         if sources.is_empty() {

@@ -88,8 +88,8 @@ async fn forward_until_exit(mut forwarder: Forwarder, log: &Path, run: watch::Re
 enum Checkpoint {
     /// The log has been forwarded up to `lines` lines after the position `place`.
     From { place: LogPosition, lines: u64 },
-    /// Legacy checkpoint format: the log has been forwarded up to this timestamp, including some of the lines
-    /// with exactly that timestamp.
+    /// The log has been forwarded up to this timestamp, including some of the lines with exactly that timestamp.
+    /// It is only read, since it repeats those lines.
     Until(i64),
 }
 
@@ -317,7 +317,7 @@ mod tests {
         fixture.write("c d e", "0");
         assert_eq!(fixture.forward_and_collect().await, "c d e");
         assert_eq!(fixture.forward_and_collect().await, "");
-        // Write a checkpoint in the format of older engines, which saved only a timestamp.
+        // A checkpoint with only a timestamp repeats the lines that have it.
         std::fs::write(fixture.path().with_extension("sent"), "1767225601000000000").expect("written");
         assert_eq!(fixture.forward_and_collect().await, "a b c d e");
         // Three lines were rotated away before they were forwarded.

@@ -192,7 +192,7 @@ pub(super) fn unmount_volume(data: &Path) -> io::Result<()> {
         return Ok(());
     }
     loop {
-        // An older version or an administrator may have made the mount.
+        // An administrator may have made the mount.
         match make_private(data).and_then(|()| rustix::mount::unmount(data, flags)) {
             Ok(()) => {}
             // Nothing is left to unmount: the path is not a mount point or does not exist.

@@ -14,7 +14,7 @@ const KILLED: i64 = 137;
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct RunKills {
-    /// The cgroup's counter, as far as its kills are reported. `None` if an older engine has started the run.
+    /// The cgroup's counter, as far as its kills are reported. `None` until the first reading.
     pub(crate) counter: Option<u64>,
     /// When the latest was noticed.
     last_at: i64,

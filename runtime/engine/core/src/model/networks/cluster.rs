@@ -104,7 +104,7 @@ impl NetworkEntry {
             pool.reserve(address);
             return own;
         }
-        // An earlier version has saved its mesh, but held no addresses.
+        // The saved mesh may serve an address that is not held.
         let may_be_served = |cluster: &HostNetwork, address: Ipv4Addr| {
             (cluster.task_hosts.is_empty() || cluster.task_hosts.contains_key(&address))
                 && cluster.mesh.values().any(|port| port.served.contains(&address))

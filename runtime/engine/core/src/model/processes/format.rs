@@ -1,5 +1,7 @@
 //! `ps` output formats: `-ef`, `aux` and custom `-o` lists.
 
+use berth_wire::clock::at_second;
+
 use super::{Process, PsHostInfo, TICKS_PER_SECOND};
 
 const SECONDS_PER_DAY: u64 = 86_400;
@@ -258,24 +260,9 @@ fn format_duration(seconds: u64, hours: bool) -> String {
 
 /// The start time in UTC if within the last 24 hours, otherwise the date.
 fn format_start_time(process: &Process, host: &PsHostInfo) -> String {
-    const MONTHS: [&str; 12] = [
-        "Jan", "Feb", "Mar", "Apr", "May", "Jun", "Jul", "Aug", "Sep", "Oct", "Nov", "Dec",
-    ];
-    let at = host.booted + process.started / TICKS_PER_SECOND;
-    let nanos = i64::try_from(at)
-        .unwrap_or_default()
-        .saturating_mul(crate::model::clock::NANOS_PER_SECOND);
-    let date = crate::model::clock::render(nanos);
-    if process.age(host) < SECONDS_PER_DAY {
-        return date.get(11..16).unwrap_or_default().to_owned();
-    }
-    let part = |range: std::ops::Range<usize>| date.get(range).and_then(|text| text.parse::<usize>().ok());
-    let month = part(5..7).and_then(|month| MONTHS.get(month.checked_sub(1)?));
-    format!(
-        "{}{:02}",
-        month.copied().unwrap_or_default(),
-        part(8..10).unwrap_or_default()
-    )
+    let started = host.booted + process.started / TICKS_PER_SECOND;
+    let format = if process.age(host) < SECONDS_PER_DAY { "%H:%M" } else { "%b%d" };
+    at_second(started.cast_signed()).strftime(format).to_string()
 }
 
 #[cfg(test)]

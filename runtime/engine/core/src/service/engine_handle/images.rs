@@ -286,7 +286,7 @@ impl Images<'_> {
         self.empty_trash().await
     }
 
-    /// Removes the built-in images of earlier engine versions.
+    /// Removes the built-in images that have another binary.
     pub(crate) async fn remove_outdated_builtins(self) -> Result<(), Failure> {
         let owners = self.0.owners(false).await;
         let guard = self.0.removal_lock.write().await;

@@ -8,7 +8,7 @@ use super::*;
 use crate::consul::checks::{Kind, Message};
 use crate::consul::definition::{parse, parse_check};
 
-/// A file as Berth 0.3.0 writes it.
+/// A stored file whose checks have only a state and a kind.
 const OLD_FILE: &str = include_str!("consul-0.3.0.json");
 
 fn container() -> CallingContainer {
@@ -157,7 +157,7 @@ fn an_implicit_record_lasts_while_it_has_a_check_or_a_maintenance() {
 }
 
 #[test]
-fn a_file_of_0_3_0_opens_and_keeps_the_fields_that_it_reads() {
+fn a_stored_file_opens_and_keeps_its_fields() {
     let state: State = serde_json::from_str(OLD_FILE).unwrap();
     let checks = &state.records[&8080].checks;
     assert_eq!(checks.len(), 4);
@@ -176,31 +176,23 @@ fn a_file_of_0_3_0_opens_and_keeps_the_fields_that_it_reads() {
 }
 
 #[test]
-fn version_0_3_0_finds_a_failing_check_in_place_of_a_probe_that_it_cannot_send() {
-    for (name, value, can_send) in [
-        ("Method", json!("GET"), true),
-        ("Method", json!("HEAD"), false),
-        ("Header", json!({"Host": ["a"]}), false),
-        ("Body", json!("a"), false),
-    ] {
+fn a_probe_is_stored_with_its_request() {
+    for (name, value) in [("Method", json!("HEAD")), ("Header", json!({"Host": ["a"]})), ("Body", json!("a"))] {
         let mut state = two_services();
         let body = json!({"Name": "c", "ServiceID": "b", "HTTP": "http://localhost/", "Interval": "1s", name: value});
         check(&mut state, &body).unwrap();
         let given = &state.records[&2].checks[0];
 
         let written = serde_json::to_value(given).unwrap();
-        let old_kind: Kind = serde_json::from_value(written["kind"].clone()).unwrap();
-        let expected = if can_send {
-            given.kind.clone()
-        } else {
-            Kind::Ttl(Duration::ZERO)
-        };
-        assert_eq!(old_kind, expected, "{body}");
+        let mut disguised = written.clone();
+        disguised["true_kind"] = std::mem::replace(&mut disguised["kind"], json!(Kind::Ttl(Duration::ZERO)));
 
-        let read: Check = serde_json::from_value(written).unwrap();
-        assert_eq!(
-            (&read.kind, &read.message, read.is_separate),
-            (&given.kind, &given.message, true)
-        );
+        for document in [written, disguised] {
+            let read: Check = serde_json::from_value(document).unwrap();
+            assert_eq!(
+                (&read.kind, &read.message, read.is_separate),
+                (&given.kind, &given.message, true)
+            );
+        }
     }
 }

@@ -104,12 +104,12 @@ pub(super) fn between(old: &HostNetwork, new: &HostNetwork) -> Vec<Change> {
 
 /// Applies a line of the file. A damaged one changes nothing.
 pub(super) fn apply(network: &mut HostNetwork, line: &[u8]) -> serde_json::Result<()> {
-    if line.starts_with(b"{") {
-        serde_json::from_slice::<TablePatch>(line)?.apply(network);
-    } else {
-        for change in serde_json::from_slice::<Vec<Change>>(line)? {
-            change.apply(network);
-        }
+    if berth_upgrade::engine::apply_network_patch(network, line)? {
+        return Ok(());
+    }
+
+    for change in serde_json::from_slice::<Vec<Change>>(line)? {
+        change.apply(network);
     }
     Ok(())
 }
@@ -149,39 +149,6 @@ fn set_member<T: Ord>(set: &mut BTreeSet<T>, member: T, exists: bool) {
     } else {
         set.remove(&member);
     }
-}
-
-type Entries<K, V> = Vec<(K, Option<V>)>;
-
-/// A line that an earlier version has written.
-#[derive(Debug, Deserialize)]
-struct TablePatch {
-    routes: Entries<Ipv4Addr, u8>,
-    /// By overlay ID.
-    names: Vec<(String, Entries<String, BTreeSet<Ipv4Addr>>)>,
-    reverse_names: Entries<Ipv4Addr, String>,
-    /// All other fields, if one of them differs.
-    rest: Option<HostNetwork>,
-}
-
-impl TablePatch {
-    fn apply(self, network: &mut HostNetwork) {
-        if let Some(rest) = self.rest {
-            let old = std::mem::replace(network, rest);
-            network.routes = old.routes;
-            network.names = old.names;
-            network.reverse_names = old.reverse_names;
-        }
-        set_all(&mut network.routes, self.routes);
-        set_all(&mut network.reverse_names, self.reverse_names);
-        for (overlay, changes) in self.names {
-            network.names.modify(overlay, |names| set_all(names, changes));
-        }
-    }
-}
-
-fn set_all<K: Ord + Clone, V: Clone + PartialEq>(map: &mut SharedMap<K, V>, entries: Entries<K, V>) {
-    entries.into_iter().for_each(|(key, value)| map.set(key, value));
 }
 
 #[cfg(test)]
@@ -244,7 +211,7 @@ mod tests {
     }
 
     #[test]
-    fn line_of_an_earlier_version_is_applied() {
+    fn line_with_whole_tables_is_applied() {
         let mut network = HostNetwork::clone(&sample_cluster());
         let mut expected = HostNetwork {
             mtu: 1000,

@@ -228,7 +228,7 @@ mod tests {
             assert_finds(&[("r", name, &[2]), ("s", "api project live", &[1])], name, &[]);
         }
         assert_finds(&[("r", "cache", &[2]), ("r", "cache project test", &[2])], "cache", &[]);
-        // The claims of an older host have no owner keys.
+        // A claim may have no owner keys.
         assert_finds(&[("r", "cache", &[2])], "cache", &[2]);
     }
 

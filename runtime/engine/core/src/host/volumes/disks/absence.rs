@@ -59,7 +59,7 @@ impl Volumes {
             return None;
         }
 
-        // An older version may have created a namesake on the bare mount point.
+        // The bare mount point may have a namesake.
         let volume: Volume = serde_json::from_slice(&fs::read(&file).ok()?).ok()?;
         if note.copy_id.as_ref().is_some_and(|noted| *noted != volume.copy_id()) {
             return None;

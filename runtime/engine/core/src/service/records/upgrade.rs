@@ -4,8 +4,12 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
+use super::journal::Journal;
 use super::line::{Key, Kind};
 use crate::model::error::RecordError;
+
+/// The content of the version file.
+pub(super) const FIRST_VERSION: &str = "1";
 
 /// Extension of an unfinished sled snapshot. A crash or full disk leaves one behind, and sled would load it
 /// as the newest.
@@ -24,8 +28,30 @@ fn reserve_file_path(data_dir: &Path) -> PathBuf {
     data_dir.join("reserve")
 }
 
+/// Migrates version 1 records to a new journal. The old records stay authoritative until the version file is updated.
+pub(super) fn migrate(data_dir: &Path, directory: &Path) -> Result<Journal, RecordError> {
+    let old = read_all_records(data_dir)?;
+    match fs::remove_dir_all(directory) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => {
+            return Err(RecordError::Journal {
+                doing: "removing",
+                path: directory.to_owned(),
+                source: error,
+            });
+        }
+        Ok(()) | Err(_) => {}
+    }
+    let mut journal = Journal::open(directory)?;
+    tracing::info!(records = old.len(), "migrating container records to the new format");
+    for (key, document) in old {
+        journal.try_write(key, document)?;
+    }
+    journal.sync()?;
+    Ok(journal)
+}
+
 /// Reads all records from the version 1 sled database.
-pub(super) fn read_all_records(data_dir: &Path) -> Result<Vec<(Key, Vec<u8>)>, RecordError> {
+fn read_all_records(data_dir: &Path) -> Result<Vec<(Key, Vec<u8>)>, RecordError> {
     let directory = sled_database_dir(data_dir);
     if !directory.exists() {
         return Ok(Vec::new());
