@@ -114,7 +114,9 @@ async fn send(
         drop(head_writer.write_all(format!("{line}\r\n\r\n").as_bytes()).await);
         drop(head_writer);
 
-        let response = response.await.map_err(|_| io::Error::other("the response is not HTTP"))?;
+        let response = response
+            .await
+            .map_err(|_| io::Error::other("the response is not HTTP"))?;
         Ok((response.status(), line))
     };
 
@@ -174,11 +176,20 @@ mod tests {
             (b"HTTP/1.1 404 Not Found\n\n", Err("HTTP/1.1 404 Not Found")),
             (b"HTTP/1.1 200 OK", Ok("HTTP/1.1 200 OK")),
             (b"HTTP/1.1 200 OK\r\nContent-Le", Ok("HTTP/1.1 200 OK")),
-            (b"HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\ncut", Ok("HTTP/1.1 200 OK")),
-            (b"HTTP/1.1 200 OK\r\nContent-Length: many\r\n\r\n", Ok("HTTP/1.1 200 OK")),
+            (
+                b"HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\ncut",
+                Ok("HTTP/1.1 200 OK"),
+            ),
+            (
+                b"HTTP/1.1 200 OK\r\nContent-Length: many\r\n\r\n",
+                Ok("HTTP/1.1 200 OK"),
+            ),
             (b" HTTP/1.0 200 OK\nno header\n", Ok("HTTP/1.0 200 OK")),
             (b"HTTP/1.1 200 \xfc\0ber\n", Ok("HTTP/1.1 200 \u{fffd} ber")),
-            (b"HTTP/1.1 103 Early Hints\r\n\r\nHTTP/1.1 500 No\r\n\r\n", Err("the response is not HTTP")),
+            (
+                b"HTTP/1.1 103 Early Hints\r\n\r\nHTTP/1.1 500 No\r\n\r\n",
+                Err("the response is not HTTP"),
+            ),
             (b"SSH-2.0-x\r\n", Err("the response is not HTTP")),
             (b"", Err("the response is not HTTP")),
             (&[b'x'; 2 * MAX_STATUS_LINE_BYTES], Err("the response is not HTTP")),
@@ -283,26 +294,38 @@ mod tests {
         for header in [("a", "b\r\nc: d"), ("a", "b\n"), ("a", "\0"), ("a: b", "c"), ("", "c")] {
             let headers = pairs(&[header]);
             assert_eq!(
-                render("/", Options {
+                render(
+                    "/",
+                    Options {
                         headers: &headers,
                         ..post
-                    }).await,
+                    }
+                )
+                .await,
                 None,
                 "{header:?}"
             );
         }
         assert_eq!(
-            render("/", Options {
+            render(
+                "/",
+                Options {
                     host: Some("a\nb"),
                     ..post
-                }).await,
+                }
+            )
+            .await,
             None
         );
         assert_eq!(
-            render("/", Options {
+            render(
+                "/",
+                Options {
                     method: Some("GET /a"),
                     ..post
-                }).await,
+                }
+            )
+            .await,
             None
         );
     }
