@@ -89,8 +89,8 @@ pub mod size;
 pub mod stacks;
 #[doc(hidden)]
 pub mod task_commands;
-pub mod text;
 pub mod tcp_table;
+pub mod text;
 pub mod transaction;
 #[doc(hidden)]
 pub mod verbatim;

@@ -57,7 +57,12 @@ fn parse_line(line: &str) -> Option<Socket> {
 
     // The queues, the timer, the retransmissions, the user and the timeout lie in between.
     let inode = columns.nth(5)?.parse().ok()?;
-    Some(Socket { local, remote, state, inode })
+    Some(Socket {
+        local,
+        remote,
+        state,
+        inode,
+    })
 }
 
 fn parse_address(column: &str) -> Option<SocketAddr> {
@@ -111,7 +116,11 @@ mod tests {
 
     #[test]
     fn skips_broken_lines() {
-        for line in ["0: 0200000A:0050", "0: 0200000:0050 00000000:0000 0A 0:0 0:0 0 0 0 1", "0: é:0 :0 0A"] {
+        for line in [
+            "0: 0200000A:0050",
+            "0: 0200000:0050 00000000:0000 0A 0:0 0:0 0 0 0 1",
+            "0: é:0 :0 0A",
+        ] {
             assert_eq!(parse(line).next(), None, "{line}");
         }
     }

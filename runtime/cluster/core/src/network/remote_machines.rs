@@ -5,9 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::net::{IpAddr, Ipv4Addr};
 
-use berth_wire::tcp_table::{self, Socket, State};
 use berth_linux::netlink::route_lookup::{RouteKind, routes_to};
 use berth_wire::maps::CollectMap as _;
+use berth_wire::tcp_table::{self, Socket, State};
 
 /// Half of what fits into a join request. Further addresses are left out.
 const MAX_ADDRESSES: usize = 400;

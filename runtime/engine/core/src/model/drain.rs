@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use berth_wire::tcp_table;
 use berth_wire::duration::nanoseconds;
+use berth_wire::tcp_table;
 
 use crate::model::error::InvalidRequest;
 

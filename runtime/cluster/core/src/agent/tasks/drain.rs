@@ -5,13 +5,13 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
-use berth_wire::tcp_table::{self, Socket};
 use berth_futures::boxed;
 use berth_scheduler::network::BalancerTask;
 use berth_scheduler::services::{Service, Task, TaskRef, TaskReport};
 use berth_scheduler::{RunState, State};
 use berth_services::announce::own_documents;
 use berth_wire::ids::{HostId, TaskId};
+use berth_wire::tcp_table::{self, Socket};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
@@ -274,7 +274,11 @@ mod tests {
             ("10.0.0.2:80", Other, false),
             ("10.0.0.2:54690", Established, false),
         ] {
-            assert_eq!(has_clients(&[listener, socket(local, state)]), expected, "{local} {state:?}");
+            assert_eq!(
+                has_clients(&[listener, socket(local, state)]),
+                expected,
+                "{local} {state:?}"
+            );
         }
     }
 
