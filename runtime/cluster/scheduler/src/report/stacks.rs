@@ -80,7 +80,7 @@ fn summarize(state: &State, service: &Stored<Service>, tasks: &[TaskRef<'_>]) ->
         None => assess_service(state, service, tasks),
     };
     if service.is_stopped {
-        // Older clients reject a state that they do not know, and `Degraded` makes their `up` start the service.
+        // The API has no state for it, and `Degraded` makes `up` start the service.
         assessment.health = ServiceState::Degraded;
         assessment.lacks_all_replicas = false;
         assessment.failure = Some("it is stopped".into());
