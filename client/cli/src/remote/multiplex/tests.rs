@@ -68,7 +68,10 @@ async fn fill(socket: &mut UnixStream) -> usize {
     let mut total = 0;
     while let Ok(count) = timeout(QUIET_PERIOD, socket.write(&[0; 4096])).await {
         total += count.unwrap();
-        assert!(total < 2 * WINDOW, "the session holds more than a window and the sockets' buffers");
+        assert!(
+            total < 2 * WINDOW,
+            "the session holds more than a window and the sockets' buffers"
+        );
     }
     total
 }

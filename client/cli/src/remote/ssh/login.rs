@@ -104,9 +104,19 @@ impl Settings {
             let has_streams = output.ends_with(ACCEPTANCE);
             let is_engine_first = output.starts_with(b"HTTP/1.");
             let is_ping = !has_streams && (is_engine_first || output.ends_with(b"HTTP/1.1 200 OK\r\n"));
-            let mismatch = if is_ping { read_mismatch(&mut limited).await } else { None };
+            let mismatch = if is_ping {
+                read_mismatch(&mut limited).await
+            } else {
+                None
+            };
             if has_streams || is_engine_first {
-                return Ok(Login { ssh, socket, control, has_streams, mismatch });
+                return Ok(Login {
+                    ssh,
+                    socket,
+                    control,
+                    has_streams,
+                    mismatch,
+                });
             }
 
             // Only streams can follow a greeting.
@@ -172,7 +182,9 @@ mod tests {
         let own = env!("CARGO_PKG_VERSION");
         let read = async |headers: &str| read_mismatch(headers.as_bytes()).await;
 
-        let mismatch = read("ostype: linux\r\nserver: Berth/9.9.9 (linux)\r\n\r\n").await.unwrap();
+        let mismatch = read("ostype: linux\r\nserver: Berth/9.9.9 (linux)\r\n\r\n")
+            .await
+            .unwrap();
         assert!(mismatch.contains("9.9.9") && mismatch.contains(own), "{mismatch}");
 
         assert_eq!(read(&format!("Server: Berth/{own} (linux)\r\n\r\n")).await, None);
