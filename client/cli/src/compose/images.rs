@@ -3,12 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
-use berth_wire::clock::Timestamp;
 use berth_compose::{
     BuildConfig, BuildSecret, BuildSecretSource, Project, PullPolicy, SERVICE_CONTEXT_PREFIX, Service, names,
 };
 use berth_futures::boxed;
 use berth_sdk::{EngineClient, PullOptions};
+use berth_wire::clock::Timestamp;
 use berth_wire::docker::{ImageInspect, ProgressMessage};
 use berth_wire::labels::COMPOSE_BUILT_FOR_LABEL;
 use berth_wire::maps::CollectMap as _;

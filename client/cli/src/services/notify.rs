@@ -12,10 +12,10 @@ mod routes;
 
 use std::time::Duration;
 
-use berth_wire::clock::Timestamp;
 use berth_sdk::EtcdClient;
 use berth_wire::alerts::{Alert, AlertEntry, AlertEvent};
 use berth_wire::backups::report::Problem;
+use berth_wire::clock::Timestamp;
 use berth_wire::message::printable;
 use berth_wire::problems::SubjectKind;
 use serde::Serialize;

@@ -7,7 +7,6 @@ pub(crate) mod stats;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use berth_wire::duration;
 use berth_engine::{
     Attachment, Container, ContainerPaths, Health, NetworkState, SHORT_ID_LEN, Status, clock, find_pseudo_network,
 };
@@ -16,8 +15,8 @@ use berth_wire::docker::{
     ContainerInspect, ContainerState, ContainerSummary, EndpointIpam, EndpointSettings, GraphDriver, HostNetworkMode,
     NetworkSettings, PortBinding, PortMap, PortSummary, SummaryNetworkSettings,
 };
+use berth_wire::duration;
 use berth_wire::maps::CollectMap as _;
-
 
 pub(crate) use execs::exec_inspect;
 pub(crate) use mounts::mount_points;

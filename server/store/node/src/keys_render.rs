@@ -2,8 +2,8 @@
 
 use crate::clock::ClockOffsets;
 use crate::json;
-use berth_wire::clock::{at_millisecond, write_rfc3339};
 use berth_store::{Action, Event, Key, NodeView, Position, StoreError};
+use berth_wire::clock::{at_millisecond, write_rfc3339};
 use berth_wire::message::Message;
 use std::sync::Arc;
 

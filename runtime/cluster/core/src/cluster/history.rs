@@ -13,9 +13,9 @@ mod timeline;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use berth_wire::duration;
 use berth_history::{DAY_SECONDS, Days, Launch, Record};
 use berth_scheduler::problems::is_disk_full;
+use berth_wire::duration;
 use berth_wire::history::{Entry, EntryKind};
 use berth_wire::ids::HostId;
 use berth_wire::problems::{Problem, Subject};
@@ -201,4 +201,3 @@ fn problem_ended(began: &Entry, time: i64) -> Entry {
 fn beginning_id(entry: &Entry) -> Option<&str> {
     entry.problem.and(entry.id.strip_suffix("/ended"))
 }
-

@@ -6,10 +6,10 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
 use std::sync::Arc;
 use std::time::Duration;
 
-use berth_wire::duration;
 use berth_scheduler::budget;
 use berth_sdk::{EtcdClient, GetOptions, SdkError};
 use berth_wire::cluster::{FORMAT, HostDocument};
+use berth_wire::duration;
 use berth_wire::ids::HostId;
 use berth_wire::message;
 use berth_wire::message::{Advised, Message, Remedy};

@@ -6,10 +6,10 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use berth_wire::clock::parse_http_date;
 use berth_exec::RootfsMount;
 use berth_images::{DigestWriter, SPACE_CHECK_INTERVAL_BYTES, check_free_space};
 use berth_registry::FileDownload;
+use berth_wire::clock::parse_http_date;
 use rustix::fs::{Mode, Timespec, Timestamps};
 use tokio::time::timeout;
 

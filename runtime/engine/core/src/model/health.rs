@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use berth_wire::duration::like_go;
 use berth_wire::docker::{HealthConfig, HealthLogEntry, HealthState};
+use berth_wire::duration::like_go;
 use serde::{Deserialize, Serialize};
 
 use crate::model::checks::{LabelChecks, Probe, shell_command};

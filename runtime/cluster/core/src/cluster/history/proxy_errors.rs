@@ -3,13 +3,13 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use berth_wire::duration;
 use berth_https::ReasonCount;
+use berth_wire::duration;
 use berth_wire::history::{Entry, EntryKind};
 use berth_wire::problems::{Severity, Subject, SubjectKind};
 use tokio::time::sleep;
 
-use super::{new_entry};
+use super::new_entry;
 use crate::cluster::JoinedHost;
 use crate::identity::machine::now;
 

@@ -2,16 +2,16 @@
 
 use std::collections::BTreeSet;
 
-use berth_wire::duration;
 use berth_scheduler::State;
 use berth_scheduler::services::{Change, Phase, Release, Service, TaskRef, TaskState};
 use berth_wire::clock::NANOS_PER_SECOND;
+use berth_wire::duration;
 use berth_wire::history::{Entry, EntryKind};
 use berth_wire::labels::STACK_LABEL;
 use berth_wire::problems::{Severity, Subject, SubjectKind};
 use berth_wire::releases::ReleaseOutcome;
 
-use super::{new_entry};
+use super::new_entry;
 
 fn subject_of(service: &Service) -> Subject {
     let stack = service.current.spec.labels.get(STACK_LABEL).map(String::as_str);

@@ -261,7 +261,11 @@ fn format_duration(seconds: u64, hours: bool) -> String {
 /// The start time in UTC if within the last 24 hours, otherwise the date.
 fn format_start_time(process: &Process, host: &PsHostInfo) -> String {
     let started = host.booted + process.started / TICKS_PER_SECOND;
-    let format = if process.age(host) < SECONDS_PER_DAY { "%H:%M" } else { "%b%d" };
+    let format = if process.age(host) < SECONDS_PER_DAY {
+        "%H:%M"
+    } else {
+        "%b%d"
+    };
     at_second(started.cast_signed()).strftime(format).to_string()
 }
 
