@@ -543,6 +543,7 @@ paths:
         '200':
           description: OK
           content: {application/json: {schema: {$ref: '#/components/schemas/UnreadableDocument'}}}
+        '400': {$ref: '#/components/responses/Rejected'}
         '404': {$ref: '#/components/responses/NotFound'}
         default: {$ref: '#/components/responses/EngineError'}
     post:
@@ -558,7 +559,8 @@ paths:
           application/json:
             schema: {type: object, required: [text], properties: {text: {type: string}}}
       responses:
-        '200': {description: OK}
+        '200': {$ref: '#/components/responses/Done'}
+        '400': {$ref: '#/components/responses/Rejected'}
         '404': {$ref: '#/components/responses/NotFound'}
         default: {$ref: '#/components/responses/EngineError'}
     delete:
@@ -569,8 +571,10 @@ paths:
       parameters:
         - {name: key, in: query, required: true, schema: {type: string}, description: As the list has it.}
       responses:
-        '200': {description: OK}
+        '200': {$ref: '#/components/responses/Done'}
+        '400': {$ref: '#/components/responses/Rejected'}
         '404': {$ref: '#/components/responses/NotFound'}
+        '409': {$ref: '#/components/responses/Conflict'}
         default: {$ref: '#/components/responses/EngineError'}
 
   /berth/logs/{service}:

@@ -23,6 +23,7 @@ const LABELS = new Map([
   ['no_response', 'no response'],
   ['no_quorum', 'no quorum'],
   ['store_full', 'store full'],
+  ['unreadable_document', 'unreadable document'],
   ['member_failing', 'member failing'],
   ['host_lost', 'lost'],
   ['host_stopped', 'Berth stopped'],

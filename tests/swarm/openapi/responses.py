@@ -262,6 +262,26 @@ def check_problems():
     call("getAlerts")
 
 
+def damage_strategy():
+    with open(f"{DIRECTORY}/data/cluster/host.json") as file:
+        headers = {"Berth-Hosts-Key": json.load(file)["key"], "Content-Type": "application/x-www-form-urlencoded"}
+    connection = connect("store", None, None)
+    connection.request("PUT", "/v2/keys/_berth/cluster/strategy", "value=nonsense", headers)
+    assert connection.getresponse().status in (200, 201)
+    connection.close()
+
+
+def check_repairs():
+    damage_strategy()
+    call("listUnreadableDocuments", until=len)
+    call("getUnreadableDocument", key="strategy", until=lambda document: document["text"] == "nonsense")
+    call("replaceUnreadableDocument", {"text": "{"}, 400, key="strategy")
+    call("replaceUnreadableDocument", {"text": '"spread"'}, key="strategy")
+    call("deleteUnreadableDocument", None, 404, key="strategy")
+    damage_strategy()
+    call("deleteUnreadableDocument", key="strategy")
+
+
 def check_settings():
     call("setStrategy", "binpack")
     call("setLogOptions", {"max-size": "big"}, 400)
@@ -305,5 +325,6 @@ check_releases()
 check_protection()
 check_problems()
 check_backups()
+check_repairs()
 check_settings()
 assert not unchecked, f"no response of these operations was checked: {unchecked}"

@@ -58,7 +58,11 @@ fn service_with_an_unreadable_document_is_held_until_that_is_repaired() {
     keep_asserting(|| assert!(web.iter().all(Task::is_alive), "{web:?}"));
     cluster.expect_page(8080, "one");
 
-    let repair = |arguments: &[&str]| cluster.hosts().run_berth(0, &[&["cluster", "repair"], arguments].concat());
+    let repair = |arguments: &[&str]| {
+        cluster
+            .hosts()
+            .run_berth(0, &[&["cluster", "repair"], arguments].concat())
+    };
     assert!(repair(&[]).ok().contains(&key));
     assert!(repair(&[&key]).ok().contains("hunter2"));
     repair(&[&key, "--from", &cluster.write_file("broken", "{")]).assert_fails("unreadable too");

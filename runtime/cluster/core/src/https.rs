@@ -28,9 +28,9 @@ use std::net::SocketAddrV4;
 use std::sync::Arc;
 
 use berth_https::{Report, Table};
-use berth_scheduler::{Scope, State};
 use berth_scheduler::report::https::{https_report, route_reports};
 use berth_scheduler::services::https::ProxyStatus;
+use berth_scheduler::{Scope, State};
 use berth_wire::https::HttpsReport;
 use berth_wire::message::Advised;
 use berth_wire::prometheus::Page;

@@ -113,7 +113,7 @@ pub(crate) async fn run(agent: Arc<AgentState>) {
     loop {
         let unsaved = agent.store.wait_for_cached_state(Duration::MAX, move |view: &View| {
             let version = Version::of(view, host);
-            if !view.is_synced || saved_version == Some(version) {
+            if !view.is_synced || !view.unreadable.is_empty() || saved_version == Some(version) {
                 return None;
             }
             Some((version, LastKnown::of(view, host), view.restored.contains_key(host)))

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use berth_futures::boxed;
+use berth_scheduler::Scope;
 use berth_scheduler::services::keys;
 use berth_scheduler::services::ownership::{Owned, is_log_owned};
 use berth_sdk::KeysCall;
@@ -20,7 +21,8 @@ use crate::state::{ClusterStore, QUORUM_TIMEOUT};
 /// How long a host waits for its own view, before it also asks the members.
 const OWN_VIEW_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// A view that has `host` and every acknowledged change of a service; `None` after [`QUORUM_TIMEOUT`].
+/// A view that has `host` and every acknowledged change of a service; `None` after [`QUORUM_TIMEOUT`], or while
+/// an unreadable document may own something.
 pub(crate) async fn complete_view(store: &ClusterStore, host: &HostId) -> Option<Arc<View>> {
     let call = KeysCall::get(&keys::guard(), false, false, true);
     let read = async {
@@ -40,7 +42,7 @@ pub(crate) async fn complete_view(store: &ClusterStore, host: &HostId) -> Option
         store.wait_for_cached_state(QUORUM_TIMEOUT, is_complete).await
     };
     timeout(QUORUM_TIMEOUT, read).await.ok()??;
-    Some(store.snapshot())
+    Some(store.snapshot()).filter(|view| !view.is_held(Scope::Owners))
 }
 
 impl AgentState {
@@ -56,6 +58,10 @@ impl AgentState {
     /// What services own here, as a majority confirms. A member with a full disk cannot follow the store, and needs its
     /// prune most, so the other members are asked too.
     pub(crate) async fn confirm_owned(self: &Arc<Self>) -> Option<Owned> {
+        if self.store.snapshot().is_held(Scope::Owners) {
+            return None;
+        }
+
         let (agent, mut lookups) = (Arc::clone(self), JoinSet::new());
         lookups.spawn(boxed(async move {
             let view = complete_view(&agent.store, &agent.identity.id).await?;
@@ -88,10 +94,10 @@ impl AgentState {
         response.error_for_status().ok()?.json().ok()
     }
 
-    /// Whether the container is a task of a stopped service, or may be one while the state is not loaded.
+    /// Whether the container is a task of a stopped service, or may be one while the state is not known.
     pub(crate) fn has_owned_log(&self, id: &ContainerId) -> bool {
         let view = self.store.snapshot();
-        self.tasks.contains(id) && (!view.is_synced || is_log_owned(&view, &TaskId::of_container(id)))
+        self.tasks.contains(id) && (!view.knows_owners() || is_log_owned(&view, &TaskId::of_container(id)))
     }
 
     /// Whether the container is a task whose end has been reported.

@@ -285,7 +285,10 @@ impl ContainerRecords {
             let placement = self.placement(record);
             let condition = placement_precondition(id, &placement);
             let condition = state.while_unreadable(&condition.key).unwrap_or(condition);
-            (id.to_string(), (!is_superseded(state, id, &placement)).then_some(condition))
+            (
+                id.to_string(),
+                (!is_superseded(state, id, &placement)).then_some(condition),
+            )
         };
         let fences: FencingConditions = self.lock_all().iter().map(of).collect_map();
         self.replace_fences(|sources| &mut sources.containers, fences);

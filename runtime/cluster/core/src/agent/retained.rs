@@ -68,11 +68,11 @@ impl Retained {
         Self::update(cluster, |retained| retained.volumes.extend(names))
     }
 
-    /// Adds what services own according to `view`, or all that the host has if that was never loaded.
+    /// Adds what services own according to `view`, or all that the host has if that is not known.
     pub(crate) async fn add(agent: &AgentState, view: &View) -> Result<(), ClusterError> {
         let (engine, owned) = (agent.engines.local(), Owned::on_host(view, &agent.identity.id));
         let (volumes, images) = (engine.volume_names().await?, engine.images(true).await?);
-        let may_be_owned = |resource: &String| !view.is_synced || owned.owner(resource).is_some();
+        let may_be_owned = |resource: &String| !view.knows_owners() || owned.owner(resource).is_some();
         Self::update(&agent.identity.dir, |retained| {
             retained.volumes.extend(volumes.into_iter().filter(may_be_owned));
             retained

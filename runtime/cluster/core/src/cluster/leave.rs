@@ -9,7 +9,7 @@ use berth_scheduler::services::binds::before_host_removal;
 use berth_scheduler::services::constraints::stranded_services;
 use berth_scheduler::services::protection::check_giving_up;
 use berth_scheduler::volumes::orders::{abandon_on_host, check_removal, departing_volumes, record_removal};
-use berth_scheduler::{Container, State};
+use berth_scheduler::{Container, Scope, State};
 use berth_sdk::{EtcdClient, SdkError};
 use berth_services::key_count::KeyCount;
 use berth_wire::cluster::{DIRECTORY, HostDocument};
@@ -74,6 +74,7 @@ impl Cluster {
             ClusterError::unavailable(format!("{} is still a host of the cluster: {reason}", host.name))
         };
         let state = retry(|| joined.store.quorum_view()).await.map_err(failed)?;
+        state.require_readable(Scope::Owners)?;
         for volume in abandoned {
             check_giving_up(&state, volume)?;
         }
@@ -224,7 +225,7 @@ impl Cluster {
     /// a note if that fails.
     fn remember_stacks(&self, joined: &JoinedHost, view: &View, are_discarded: bool) -> Option<Message> {
         let host = &joined.identity.id;
-        let known = if view.is_synced {
+        let known = if view.knows_owners() {
             Some(LastKnown::of(view, host))
         } else {
             LastKnown::read(&self.dir)
@@ -322,6 +323,7 @@ impl Cluster {
         }
 
         if !force {
+            state.require_readable(Scope::Owners)?;
             check_no_container_moving(&state, &own.id)?;
         } else if check_no_container_moving(&state, &own.id).is_err() {
             joined

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use berth_scheduler::{Changes, version};
+use berth_scheduler::{Changes, Scope, version};
 use berth_sdk::query_of;
 use berth_upgrade::cluster::host_config_format;
 use berth_wire::cluster::{HOSTS_KEY, HostDocument};
@@ -110,7 +110,9 @@ async fn is_cloned_host(joined: &JoinedHost) -> bool {
         .snapshot()
         .hosts
         .get(&joined.identity.id)
-        .map(|host| host.address.clone());
+        .map(|host| host.address.clone())
+        // The stand-in for an unreadable record has no address.
+        .filter(|address| !address.is_empty());
     let address = recorded.unwrap_or_else(|| joined.identity.local_config().address);
     joined.detect_identity_conflict(&address).await
 }
@@ -123,7 +125,7 @@ impl Cluster {
         }
         let view = joined.store.snapshot();
         let members = view.members(&joined.identity.id);
-        if !view.is_synced || members.is_empty() {
+        if !view.is_synced || members.is_empty() || view.is_held(Scope::Members) {
             return Ok(());
         }
         joined.upstreams.members.send_replace(members.clone());
@@ -212,7 +214,7 @@ impl Cluster {
         let Ok(_guard) = self.change_lock.try_lock() else {
             return Ok(());
         };
-        if joined.has_superseded_view() {
+        if joined.has_superseded_view() || joined.store.snapshot().is_held(Scope::Members) {
             return Ok(());
         }
         self.demote_if_needed(joined).await?;
@@ -241,7 +243,7 @@ async fn begin_version(joined: &JoinedHost) -> Result<(), ClusterError> {
     Ok(())
 }
 
-/// Updates the host record if it is stale. A missing record means that the host was removed.
+/// Updates the host record if it is stale or unreadable. A missing record means that the host was removed.
 async fn update_host_record(joined: &JoinedHost) -> Result<(), ClusterError> {
     let view = joined.store.snapshot();
     let document = joined.identity.host_record();
@@ -257,7 +259,8 @@ async fn update_host_record(joined: &JoinedHost) -> Result<(), ClusterError> {
         return Ok(());
     };
 
-    if **known == document {
+    let key = berth_scheduler::keys::document_key("hosts", &joined.identity.id);
+    if **known == document && view.unreadable_at(&key).is_none() {
         return Ok(());
     }
     if known.address == document.address {

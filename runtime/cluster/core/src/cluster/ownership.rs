@@ -1,5 +1,6 @@
 //! Gives the engine the owners of its volumes, images and networks, inside a cluster and after leaving one.
 
+use berth_scheduler::Scope;
 use berth_scheduler::services::ownership::Owned;
 use berth_scheduler::services::protection::ProtectedVolumes;
 use berth_scheduler::volumes::orders::{check_creation, check_replacement};
@@ -28,6 +29,8 @@ pub struct Ownership {
     retained: Option<Retained>,
     /// What was protected in the clusters that the host has left.
     former_protected: ProtectedVolumes,
+    /// Why any volume may be protected: a protection is unreadable.
+    unknown_protection: Option<Message>,
     host_name: String,
     engine: EngineSlot,
 }
@@ -36,10 +39,14 @@ impl Ownership {
     /// Why a protected project keeps the volume with this name; `None` for any other resource.
     #[must_use]
     pub fn protection(&self, resource: &str) -> Option<Message> {
-        if self.owned.protected.is_empty() && self.former_protected.is_empty() {
+        if self.owned.protected.is_empty() && self.former_protected.is_empty() && self.unknown_protection.is_none() {
             return None;
         }
         let volume = self.engine.get().and_then(|engine| engine.volume(resource));
+        if volume.is_some() && self.unknown_protection.is_some() {
+            return self.unknown_protection.clone();
+        }
+
         let labels = volume.map(|volume| volume.labels).unwrap_or_default();
         let veto = self.owned.protected.veto(resource, &labels);
         veto.or_else(|| self.former_protected.former_veto(resource, &labels, &self.host_name))
@@ -64,6 +71,7 @@ impl Cluster {
             is_incomplete: former.is_err(),
             retained: retained.ok(),
             former_protected: former.unwrap_or_default().protected,
+            unknown_protection: None,
             host_name: self.settings.host_name.clone(),
             engine: self.engine_slot.clone(),
         };
@@ -76,14 +84,22 @@ impl Cluster {
 
         let view = joined.store.snapshot();
         ownership.owned = Owned::on_host(&view, &joined.identity.id);
-        if !view.is_synced
+        if !view.knows_owners()
             && let Some(known) = LastKnown::read(&self.dir)
         {
             ownership.owned.add(known.volumes);
-            ownership.owned.protected = known.protected;
+            if !view.is_synced || ownership.owned.protected.is_empty() {
+                ownership.owned.protected = known.protected;
+            }
         }
         let may_be_outdated = confirms || !view.is_synced;
         ownership.is_incomplete |= may_be_outdated && joined.agent.may_have_services();
+        ownership.is_incomplete |= view.is_held(Scope::Owners);
+        ownership.unknown_protection = view
+            .require_readable(Scope::Protections)
+            .err()
+            .as_ref()
+            .map(Message::from);
         ownership
     }
 
@@ -135,7 +151,7 @@ impl Cluster {
     #[must_use]
     pub fn is_for_placed_container(&self, image: &str) -> bool {
         let view = self.joined().map(|joined| joined.store.snapshot());
-        view.is_some_and(|view| !view.is_synced || is_for_container(&view, image))
+        view.is_some_and(|view| !view.knows_owners() || is_for_container(&view, image))
     }
 
     /// Whether the container is a task of a service.
@@ -155,7 +171,7 @@ impl Cluster {
     /// Keeps prunes away from what the services in `view` own, for a host that leaves and may return with its disk.
     /// Returns a note for the operator if that fails.
     pub(super) async fn retain_owned(&self, joined: &JoinedHost, view: &View) -> Option<Message> {
-        if view.is_synced && view.services.all.is_empty() {
+        if view.knows_owners() && view.services.all.is_empty() {
             return None;
         }
         self.stop_agents().await;

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use berth_https::{Action, Backend, Endpoint, Protocol, Route, Table};
-use berth_scheduler::{Scope, State};
 use berth_scheduler::network::https_endpoints;
+use berth_scheduler::{Scope, State};
 use berth_wire::cluster::Availability;
 use berth_wire::data::Standing;
 use berth_wire::ids::{HostId, ServiceId};

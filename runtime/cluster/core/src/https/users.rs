@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use berth_https::{Table, check_users};
-use berth_scheduler::{Scope, State};
 use berth_scheduler::services::Secret;
+use berth_scheduler::{Scope, State};
 use berth_wire::text::decode_lossy;
 use serde::{Deserialize, Serialize};
 

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 
-use berth_scheduler::Scope;
 use berth_futures::spawn_blocking;
+use berth_scheduler::Scope;
 use berth_scheduler::network::{AddressTables, keep_used_overlays};
 use berth_services::network::set_reach;
 use berth_wire::network::{HostNetwork, Mode, Reach};
@@ -79,7 +79,9 @@ impl NetworkAgent {
             self.applied.send_replace(Applied { request, network });
 
             let has_failed = last.error.is_some();
-            let relevant = wait_for_change(&mut views, seen, |old, view| old.unreadable != view.unreadable || !last.tables.skip(view));
+            let relevant = wait_for_change(&mut views, seen, |old, view| {
+                old.unreadable != view.unreadable || !last.tables.skip(view)
+            });
             tokio::select! {
                 changed = relevant => if changed.is_err() { return },
                 _ = claims.changed() => {}

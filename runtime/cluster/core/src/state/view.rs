@@ -5,7 +5,7 @@ use std::ops::Deref;
 use std::sync::Arc;
 use std::time::Duration;
 
-use berth_scheduler::{State, keys};
+use berth_scheduler::{Scope, State, keys};
 use berth_sdk::{EtcdClient, Failures, SdkError};
 use berth_services::follow::{Batch, index_from_not_found_error};
 use berth_wire::cluster::{DIRECTORY, HostDocument, HostRow};
@@ -128,6 +128,11 @@ impl View {
         for id in state.hosts.keys().filter(|id| !state.is_host_ready(id)) {
             self.down_since.entry(id.clone()).or_insert_with(Instant::now);
         }
+    }
+
+    /// Whether the view is loaded, and no unreadable document may own a volume, image, network, route or log.
+    pub(crate) fn knows_owners(&self) -> bool {
+        self.is_synced && !self.is_held(Scope::Owners)
     }
 
     /// A host's startup labels, overridden by those set by operators.
@@ -322,7 +327,6 @@ mod tests {
         view.apply(&key("hosts", "a"), None, 3);
         assert_eq!(view.host_table_rows(&bb).len(), 1);
         assert!(view.host_table_rows(&bb)[0].is_own && view.host_table_rows(&bb)[0].silent.is_none());
-        view.apply(&key("hosts", "c"), Some("not a document"), 3);
         view.apply("/other", Some("x"), 3);
         assert_eq!((view.hosts.len(), view.was_deleted), (1, false));
         view.apply(DIRECTORY, None, 4);

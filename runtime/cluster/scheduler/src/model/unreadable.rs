@@ -268,14 +268,28 @@ impl State {
 
         // A container registers on condition of the exact text of its task or placement, as Berth writes that.
         let canonical = match document.key() {
-            Key { kind: "tasks", id, document: "task" } => repaired.services.tasks.get(id).map(|task| to_json(&task.value)),
-            Key { kind: "containers", id, document: "place" } => {
-                let placement = repaired.containers.get(id).and_then(|container| container.placement.as_deref());
+            Key {
+                kind: "tasks",
+                id,
+                document: "task",
+            } => repaired.services.tasks.get(id).map(|task| to_json(&task.value)),
+            Key {
+                kind: "containers",
+                id,
+                document: "place",
+            } => {
+                let placement = repaired
+                    .containers
+                    .get(id)
+                    .and_then(|container| container.placement.as_deref());
                 placement.map(to_json)
             }
             _ => None,
         };
-        writes.0.writes.push(Write::set(key, canonical.as_deref().unwrap_or(text)));
+        writes
+            .0
+            .writes
+            .push(Write::set(key, canonical.as_deref().unwrap_or(text)));
         Ok(writes.build())
     }
 

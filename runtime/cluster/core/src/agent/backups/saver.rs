@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
-use berth_scheduler::Scope;
 use berth_futures::spawn_blocking;
+use berth_scheduler::Scope;
 use berth_scheduler::volumes::backups::SavedVolume;
 use berth_scheduler::volumes::backups::saver::{LocalCopy, Saver};
 use berth_scheduler::volumes::is_anonymous_volume;

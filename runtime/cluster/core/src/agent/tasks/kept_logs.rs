@@ -94,7 +94,7 @@ pub(super) async fn discard_with_services(agent: Arc<AgentState>) {
     let mut changes = engine.services_with_kept_logs();
     loop {
         let kept = changes.borrow_and_update().clone();
-        let has_orphan = |view: &View| (view.is_synced && kept.iter().any(|id| is_gone(view, id))).then_some(());
+        let has_orphan = |view: &View| (view.knows_owners() && kept.iter().any(|id| is_gone(view, id))).then_some(());
         tokio::select! {
             changed = changes.changed() => if changed.is_err() { return } else { continue },
             _ = agent.store.wait_for_cached_state(Duration::MAX, has_orphan), if !kept.is_empty() => {}

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use berth_scheduler::services::agent::{LocalTasks, Observed};
 use berth_scheduler::services::{Desired, Port, Task, TaskSpec, swarm_id};
-use berth_scheduler::{Scope, Health, State};
+use berth_scheduler::{Health, Scope, State};
 use berth_wire::docker::ContainerInspect;
 use berth_wire::ids::TaskId;
 use berth_wire::network::{Cidr, parse_port_key};

@@ -148,7 +148,8 @@ mod tests {
 
         state
             .backups
-            .apply("records/promoted", Some(r#"{"volume": "data", "host": "lost"}"#), 2).unwrap();
+            .apply("records/promoted", Some(r#"{"volume": "data", "host": "lost"}"#), 2)
+            .unwrap();
         let order = ForgetOrder {
             volume: "data".to_owned(),
             ..ForgetOrder::default()

@@ -222,7 +222,9 @@ mod tests {
         fn record(&mut self, copy: &str, age: i64) {
             let last = serde_json::json!({ "snapshot": age.to_string(), "time": NOW - age * HOUR });
             let record = serde_json::json!({ "host": "a", "last": last });
-            self.1.apply(&format!("records/{copy}"), Some(&record.to_string()), 1).unwrap();
+            self.1
+                .apply(&format!("records/{copy}"), Some(&record.to_string()), 1)
+                .unwrap();
         }
     }
 
