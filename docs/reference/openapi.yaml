@@ -2321,7 +2321,7 @@ components:
             container: {type: string, description: The container's ID.}
     ProblemKind:
       type: string
-      description: Later versions may add kinds, which an older host passes on as `unknown`.
+      description: Later versions may add kinds. One that the responding host does not know is `unknown`.
       enum: [no_quorum, store_full, unreadable_document, member_failing, host_lost, host_stopped, host_behind,
         disk_full, host_certificate,
         network, service_down, service_degraded, crash_loop, deploy_failed, job_failed, job_overran, job_missed,
@@ -2800,7 +2800,7 @@ components:
         remedies: {$ref: '#/components/schemas/Remedies'}
     Schedule:
       type: object
-      description: Only a scheduled job has it, and older hosts omit it. Times are Unix seconds.
+      description: Only a scheduled job has it. Times are Unix seconds.
       required: [last_runs, next_run, summary, zone]
       properties:
         last_runs:

@@ -75,7 +75,7 @@ pub enum ProblemKind {
     AlertsFailing,
     /// A host runs a release that is too old for the cluster.
     HostOutdated,
-    /// A kind that a later version has added.
+    /// Any other kind.
     #[serde(other)]
     Unknown,
 }
@@ -98,7 +98,7 @@ pub enum SubjectKind {
     Route,
     /// A volume.
     Volume,
-    /// A kind that a later version has added.
+    /// Any other kind.
     #[serde(other)]
     Unknown,
 }
