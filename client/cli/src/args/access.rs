@@ -23,8 +23,7 @@ pub(crate) enum AccessCommand {
 /// Give a person or CI job access: a directory for curl, etcdctl, docker, berth and a browser
 ///
 /// Copy the directory to the person's machine, and run `. NAME/env` there. While a grant exists, every host serves
-/// keys and the web UI on port 3379, and the cluster's Docker API on port 3377. After the first grant, versions without
-/// this command cannot join the cluster or start on its hosts.
+/// keys and the web UI on port 3379, and the cluster's Docker API on port 3377.
 ///
 /// To reach a host by a DNS name or through NAT: berth hosts label HOST berth.access.names=NAME,ADDRESS
 #[derive(Debug, Args)]

@@ -249,6 +249,6 @@ pub(super) async fn get_silence_advice(InCluster(joined): InCluster, headers: He
     {
         return json_response(&advice);
     }
-    // Older clients expect a bare string.
+    // Older Docker clients expect a bare string.
     json_response(&advice.map(Message::into_text))
 }

@@ -395,8 +395,12 @@ mod tests {
             index,
         });
         StoreReport {
+            id: HostId::new(name),
+            name: name.to_owned(),
+            is_restoring: false,
+            confirmed: None,
             log,
-            ..StoreReport::new(HostId::new(name), name.to_owned())
+            members: Vec::new(),
         }
     }
 

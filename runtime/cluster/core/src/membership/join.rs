@@ -25,8 +25,7 @@ use crate::identity::machine::now;
 use crate::identity::token::JoinToken;
 use crate::membership::protection::{JoiningStore, Protection};
 use crate::remedies;
-use crate::state::commit::write_host;
-use crate::state::commit::{HostWrite, is_conflict};
+use crate::state::commit::is_conflict;
 use crate::state::view::{QuorumView, View, host_port};
 use crate::state::{ClusterStore, Consistency};
 use crate::transport::http::post_json;
@@ -67,7 +66,7 @@ pub(crate) struct AdmissionRequest {
     /// Its name servers and TCP peers behind the default route.
     #[serde(default)]
     pub(crate) remote_machines: BTreeSet<Ipv4Addr>,
-    /// Its own store, to compare with the cluster's. Older versions omit it.
+    /// Its own store, to compare with the cluster's. `None` if the description is too large.
     pub(crate) store: Option<JoiningStore>,
 }
 
@@ -278,13 +277,8 @@ async fn register(
             writes.push(Write::delete(key("hosts", stale)));
         }
 
-        let written = match client.transaction(&Transaction { conditions, writes }).await {
-            // A cluster with an older member takes only single writes.
-            Err(error) if error.knows_no_transactions() => write_host(client, &document, HostWrite::Create).await,
-            written => written.map(drop),
-        };
-        match written {
-            Ok(()) => return Ok((document, warnings)),
+        match client.transaction(&Transaction { conditions, writes }).await {
+            Ok(_) => return Ok((document, warnings)),
             // Lost a race with another join: retry until the connection times out.
             Err(error) if is_conflict(&error) => {}
             Err(error) => return Err(failed(error)),

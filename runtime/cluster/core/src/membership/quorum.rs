@@ -94,18 +94,6 @@ pub(crate) struct StoreReport {
 }
 
 impl StoreReport {
-    /// The report of a host that has no store, and knows of none.
-    pub(crate) fn new(id: HostId, name: String) -> Self {
-        Self {
-            id,
-            name,
-            is_restoring: false,
-            confirmed: None,
-            log: None,
-            members: Vec::new(),
-        }
-    }
-
     /// Describes this host's store to a host that wants to restore the quorum, or to follow a quorum that was restored
     /// elsewhere, as `purpose` says. The report has `confirmed` only if a quorum read succeeds promptly.
     pub(crate) async fn collect(

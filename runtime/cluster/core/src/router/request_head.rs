@@ -77,7 +77,7 @@ impl RequestHead {
         &mut self,
         client: &mut (impl AsyncRead + AsyncWrite + Unpin),
     ) -> io::Result<BytesMut> {
-        // Older clients hijack the connection on these routes without an `Upgrade` header.
+        // Older Docker clients hijack the connection on these routes without an `Upgrade` header.
         let segments = self.segments();
         let is_stream = match &segments[..] {
             [kind, _, action, ..] => action == "attach" || (kind == "exec" && action == "start"),

@@ -167,9 +167,7 @@ async fn switch_repository(
 
 /// What the operator must know when a cluster gets its first repository.
 async fn first_setting_warnings(joined: &JoinedHost, access: &Access) -> Result<Vec<String>, ClusterError> {
-    let mut warnings =
-        vec!["from now on, versions without backups cannot join this cluster or start on its hosts".to_owned()];
-
+    let mut warnings = Vec::new();
     let restic = Restic::new(access.clone(), joined.identity.dir.data_dir())?;
     if all_snapshots(&restic)
         .await
