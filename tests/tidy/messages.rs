@@ -27,8 +27,8 @@ const BARE_COMMANDS: [(&str, &str); 15] = [
     ("berth cluster\"", "the name in a certificate"),
     ("berth access port", "the name in a certificate"),
     ("the file is not a berth backup", "a noun"),
-    ("it was started after the drain; ", "stored, and parsed"),
-    ("its host was silent; ", "stored, and parsed"),
+    ("it was started after the drain; ", "a sentence that is stored as it is"),
+    ("its host was silent; ", "a sentence that is stored as it is"),
 ];
 
 /// Code that prints no messages, or whose examples are not advice.
@@ -44,7 +44,7 @@ const EXEMPT_PATHS: [&str; 7] = [
 
 /// The templates of stored texts, and the files that advise a command in the daemon's log.
 const TEXT_ONLY_FILES: [&str; 3] = [
-    "wire/src/reasons.rs",
+    "upgrade/src/cluster/reasons.rs",
     "daemon/container_keys.rs",
     "daemon/process_store.rs",
 ];
@@ -62,6 +62,41 @@ const RULES: [&str; 11] = [
     "services/waiting",
     "services/writers",
     "volumes",
+];
+
+/// What stands before a literal that a text is searched for or compared with.
+const SEARCHES: [&str; 8] = [
+    ".contains(\"",
+    ".starts_with(\"",
+    ".ends_with(\"",
+    ".strip_prefix(\"",
+    ".strip_suffix(\"",
+    "split_once(\"",
+    "== \"",
+    "!= \"",
+];
+
+/// The files that may search for words, and whose texts those are.
+const FOREIGN_TEXTS: [(&str, &str); 19] = [
+    ("cli/src/advice.rs", "the arguments of a command"),
+    ("cli/src/docker/containers/run.rs", "Docker"),
+    ("cli/src/docker/docker_config.rs", "Docker's credential helpers"),
+    ("cli/src/hosts/access.rs", "Docker"),
+    ("cli/src/hosts/machine/shell.rs", "ssh"),
+    ("cli/src/keys/", "etcd"),
+    ("cli/src/services/template/source.rs", "the template library"),
+    ("cli/src/status/agreement.rs", "a test of Berth's output"),
+    ("client/upgrade/", "earlier releases"),
+    ("compose/src/yaml", "the YAML library"),
+    ("cli/src/config_yaml.rs", "the YAML library"),
+    ("registry/src/connect.rs", "the resolver"),
+    ("registry/src/error.rs", "hyper"),
+    ("tls/src/files.rs", "PEM"),
+    ("cluster/core/src/api/https.rs", "PEM"),
+    ("volumes/src/restic/", "restic"),
+    ("engine_handle/pull.rs", "registries"),
+    ("exec/src/firewall.rs", "iptables"),
+    ("node/src/disk/snapshot_database.rs", "sled"),
 ];
 
 /// A literal with this many words counts as a piece of a sentence.
@@ -96,17 +131,24 @@ fn literals(code: &str) -> Vec<String> {
     all
 }
 
-fn shipped_literals() -> Vec<(PathBuf, String)> {
-    let mut all = Vec::new();
-    for path in repository_files() {
+/// The Rust files of the product that can have messages.
+fn shipped_files() -> Vec<PathBuf> {
+    let mut files = repository_files();
+    files.retain(|path| {
         let name = path.to_string_lossy();
         let is_shipped = ["client/", "runtime/", "server/"]
             .iter()
             .any(|dir| name.starts_with(dir));
-        if is_shipped && name.ends_with(".rs") && !EXEMPT_PATHS.iter().any(|part| name.contains(part)) {
-            let texts = literals(&read_repository_file(&path));
-            all.extend(texts.into_iter().map(|text| (path.clone(), text)));
-        }
+        is_shipped && name.ends_with(".rs") && !EXEMPT_PATHS.iter().any(|part| name.contains(part))
+    });
+    files
+}
+
+fn shipped_literals() -> Vec<(PathBuf, String)> {
+    let mut all = Vec::new();
+    for path in shipped_files() {
+        let texts = literals(&read_repository_file(&path));
+        all.extend(texts.into_iter().map(|text| (path.clone(), text)));
     }
     all
 }
@@ -194,4 +236,38 @@ fn rules_of_placement_and_volumes_hold_no_sentence() {
         }
     }
     assert_no_violations("these texts belong into `causes/`", &violations);
+}
+
+/// The literals of several words that the code before a file's tests searches for.
+fn searched_phrases(code: &str) -> Vec<&str> {
+    let code = code.split("mod tests {").next().unwrap_or_default();
+    let rests = SEARCHES.iter().flat_map(|search| code.split(search).skip(1));
+    let is_phrase = |text: &&str| {
+        let mut triples = text.as_bytes().windows(3);
+        triples.any(|triple| triple[0].is_ascii_alphabetic() && triple[1] == b' ' && triple[2].is_ascii_alphabetic())
+    };
+    rests
+        .filter_map(|rest| rest.split('"').next())
+        .filter(is_phrase)
+        .collect()
+}
+
+/// Otherwise rewording a message would change a decision.
+#[test]
+fn no_code_decides_by_a_sentence() {
+    assert_eq!(
+        searched_phrases(r#"error.starts_with("waits for ") && key.starts_with("/services/")"#),
+        ["waits for "]
+    );
+
+    let mut violations = Vec::new();
+    for path in shipped_files() {
+        let name = path.to_string_lossy();
+        if !FOREIGN_TEXTS.iter().any(|(part, _)| name.contains(part)) {
+            let code = read_repository_file(&path);
+            violations.extend(searched_phrases(&code).iter().map(|text| format!("{name}: {text}")));
+        }
+    }
+
+    assert_no_violations("these searches need a `Reason` in their place", &violations);
 }

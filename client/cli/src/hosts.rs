@@ -18,7 +18,6 @@ use berth_wire::cluster::{Availability, HostDetails, HostRow, JoinRequest, Place
 use berth_wire::message;
 use berth_wire::message::{Advised, Message, Remedy};
 use berth_wire::operations::MembershipNotes;
-use berth_wire::reasons::{Failover, Pin};
 use serde::Deserialize;
 use tokio::time::timeout;
 
@@ -277,9 +276,7 @@ async fn remove_hosts(global: &GlobalFlags, names: &[String], force: bool, aband
 /// Warns about the volumes and the CA key on a removed host. `name` is the user's argument, which may be an ID prefix.
 fn warn_about_removed_host(name: &str, removed: &HostRow, placements: &[PlacementRow]) {
     for row in placements.iter().filter(|row| row.host == removed.host.name) {
-        if let Some(Failover::Waits(reason)) = Failover::parse(&row.fail_over)
-            && let Some(Pin::Volume(volume)) = Pin::parse(reason)
-        {
+        if let Some(volume) = &row.volume {
             eprint_message(format!(
                 "{} has its volume {volume} only on {name}: a container that you create in its place lacks that data",
                 row.name

@@ -95,6 +95,8 @@ pub struct BindPin {
     pub cause: String,
     /// The change that would free the service, in the imperative.
     pub remedy: String,
+    /// Whether it is an address on which a port is published.
+    pub is_address: bool,
 }
 
 /// A service's mounts in Engine API form.

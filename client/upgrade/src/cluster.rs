@@ -2,6 +2,8 @@
 //!
 //! A cluster has one version number. It only rises, and only once every host runs a release that supports the new one.
 
+pub mod reasons;
+
 /// The version of a cluster that hosts of 0.4.0 can take part in. Every cluster begins with it.
 pub const FIRST_VERSION: u32 = 1;
 

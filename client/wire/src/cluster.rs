@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use crate::docker::ContainerSummary;
+use crate::reasons::{LeftData, Reason};
 
 /// The store directory for all cluster state. Only the cluster's hosts may access it.
 pub const DIRECTORY: &str = "/_berth/cluster";
@@ -25,9 +26,6 @@ pub const SOCKET: &str = "cluster.sock";
 
 /// The header with which a cluster host authenticates to the store.
 pub const HOSTS_KEY: &str = "berth-hosts-key";
-
-/// Prefix of the [`PlacementRow`] message that lists the anonymous volumes a moved container left on its old host.
-pub const LEFT_DATA: &str = "the data of its anonymous volume";
 
 /// Format version of the cluster records.
 pub const FORMAT: u32 = 1;
@@ -184,6 +182,23 @@ pub struct PlacementRow {
     pub stays: String,
     /// Why the cluster rejected the container; empty if it did not.
     pub refusal: String,
+    /// Whether another host would run it if its own were lost, at least if one fits.
+    pub fails_over: bool,
+    /// The volume that keeps it from failing over.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub volume: Option<String>,
+    /// What `waits` says.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub waits_reason: Option<Reason>,
+    /// What `stays` says.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub stays_reason: Option<Reason>,
+    /// The name of the host that a container's last move began on.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub moved_from: Option<String>,
+    /// What that move has left behind. `reasons` has a line on it too.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub left_data: Option<LeftData>,
 }
 
 /// A proposed move of containers from one host to another, to rebalance the cluster.

@@ -12,6 +12,7 @@ pub use notes::{DirectoryId, Note, NotedDisk, Notes, Origin, SaveCount};
 pub use sets::connected_sets;
 
 use crate::message::Message;
+use crate::reasons::Reason;
 use crate::{message, remedy};
 
 /// The request of `/berth/abandonments`.
@@ -173,7 +174,7 @@ impl Cause {
     /// The message of a container that waits.
     #[must_use]
     pub fn explain(&self, source: &str) -> Message {
-        message!("{WAITS}{}", self.advise(source))
+        message!("waits for its data: {}", self.advise(source)).with_reason(Reason::AwaitsData)
     }
 
     /// [`Self::describe`], and the ways out.
@@ -212,9 +213,6 @@ impl Cause {
         message!("{}. {}", self.describe(source), advice)
     }
 }
-
-/// Begins every message of [`Cause::explain`]. Hosts retry a start that has failed with it.
-pub const WAITS: &str = "waits for its data: ";
 
 #[cfg(test)]
 mod tests {

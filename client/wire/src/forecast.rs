@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::docker::{NetworkCreate, VolumeCreate};
+use crate::reasons::Reason;
 
 /// A request has all specs of a project, so it may be as long as a cluster's state. A longer one is rejected.
 pub const MAX_REQUEST_BYTES: usize = 64 << 20;
@@ -172,6 +173,9 @@ pub struct Obstacle {
     pub kind: ObstacleKind,
     /// The object that the kind names, or else a text for people.
     pub subject: String,
+    /// What `subject` says, if it is a sentence.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub reason: Option<Reason>,
 }
 
 /// The kinds of [`Obstacle`].
@@ -210,6 +214,17 @@ impl ObstacleKind {
         Obstacle {
             kind: self,
             subject: subject.into(),
+            reason: None,
+        }
+    }
+
+    /// An obstacle of this kind that a cause describes.
+    #[must_use]
+    pub fn because(self, cause: &dyn crate::message::Fragment) -> Obstacle {
+        let cause = cause.to_message();
+        Obstacle {
+            reason: cause.reason().cloned(),
+            ..self.of(cause.text())
         }
     }
 }
@@ -231,6 +246,9 @@ pub struct ProjectForecast {
     /// A line for each reason why data that pins the project has no backup.
     #[serde(default)]
     pub unsaved: Vec<String>,
+    /// What each of those lines says, in their order.
+    #[serde(default)]
+    pub unsaved_reasons: Vec<Reason>,
 }
 
 impl Deref for ProjectForecast {

@@ -19,6 +19,7 @@ use serde::{Deserialize, Serialize};
 use crate::docker::NetworkCreate;
 use crate::ids::{ContainerId, TaskId};
 use crate::message::Message;
+use crate::reasons::NetworkFault;
 #[doc(hidden)]
 pub use liveness::Liveness;
 #[doc(hidden)]
@@ -453,6 +454,37 @@ pub struct NetworkReport {
     pub hosts: Vec<HostReport>,
     /// One message per fault.
     pub problems: Vec<String>,
+    /// What each of those messages is about, in their order.
+    pub faults: Vec<NetworkFault>,
+}
+
+impl NetworkReport {
+    /// Adds a fault with its message.
+    pub fn add_problem(&mut self, fault: NetworkFault, message: String) {
+        self.faults.push(fault);
+        self.problems.push(message);
+    }
+
+    /// Each fault with its message.
+    pub fn explained_faults(&self) -> impl Iterator<Item = (&NetworkFault, &String)> {
+        self.faults.iter().zip(&self.problems)
+    }
+
+    /// Removes the faults that only say that a host is lost.
+    pub fn forget_lost_hosts(&mut self) {
+        let all = self.faults.drain(..).zip(self.problems.drain(..));
+        let kept = all.filter(|(fault, _)| !matches!(fault, NetworkFault::HostLost { .. }));
+        (self.faults, self.problems) = kept.unzip();
+    }
+
+    /// Why the host of this name was not checked; `None` if it was.
+    #[must_use]
+    pub fn why_unchecked(&self, host_name: &str) -> Option<&str> {
+        let (_, message) = self
+            .explained_faults()
+            .find(|(fault, _)| matches!(fault, NetworkFault::NotChecked { host } if host == host_name))?;
+        Some(message)
+    }
 }
 
 /// The state of one host's network.

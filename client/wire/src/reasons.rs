@@ -1,10 +1,14 @@
-//! The texts that programs act on. One template both writes and parses each of them.
+//! The reasons that programs act on, as values ([why](../../../docs/adr/0044-ids-causes-and-remedies-are-values.md)).
 //!
-//! They are stored, and exchanged with older hosts and clients, so rewording one changes a data format.
+//! They are stored and exchanged, so their kinds and fields are a data format. Their sentences are not.
 
 use std::fmt;
+use std::net::IpAddr;
+use std::ops::Deref;
 
 use serde::{Deserialize, Serialize};
+
+use crate::message::{Fragment, Message, Remedy};
 
 /// What a [`Message`] says, as far as a program acts on it. Hosts are given by name.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -76,253 +80,258 @@ pub enum Reason {
     Other,
 }
 
-/// Declares enums whose variants each have a template, with one `{}` per field.
-macro_rules! codecs {
-    ($($(#[$doc:meta])* $name:ident { $($variant:ident $(($($field:ident),+))? = $template:literal,)+ })+) => {$(
-        $(#[$doc])*
-        #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-        pub enum $name<'a> {
-            $(#[doc = $template] $variant $(($(#[doc = stringify!($field)] &'a str),+))?,)+
-        }
-
-        impl<'a> $name<'a> {
-            /// The first variant whose template matches all of `text`; `None` for a text that only people read.
-            #[must_use]
-            pub fn parse(text: &'a str) -> Option<Self> {
-                $(if let Some([$($($field),+)?]) = match_template($template, text) {
-                    return Some(Self::$variant $(($($field),+))?);
-                })+
-                None
-            }
-        }
-
-        impl fmt::Display for $name<'_> {
-            fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                match self {
-                    $(Self::$variant $(($($field),+))? => write!(f, $template $($(, $field)+)?),)+
-                }
-            }
-        }
-    )+};
+/// A stored text for people, with the reason that programs act on. The empty text has none.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Explanation {
+    /// The sentence.
+    pub text: String,
+    /// `None` if only people read it.
+    pub reason: Option<Reason>,
 }
 
-/// The fields of `text`. Only the last one may contain the part of the template that follows it.
-fn match_template<'a, const N: usize>(template: &str, text: &'a str) -> Option<[&'a str; N]> {
-    let mut literals = template.split("{}");
-    let mut rest = text.strip_prefix(literals.next()?)?;
-    let mut fields = [""; N];
-    for (index, literal) in literals.enumerate() {
-        (fields[index], rest) = if index + 1 == N {
-            (rest.strip_suffix(literal)?, "")
-        } else {
-            rest.split_once(literal)?
-        };
-    }
-    rest.is_empty().then_some(fields)
-}
-
-codecs! {
-    /// What keeps a container or slot on a host. A drain gives it as the reason to stay.
-    Pin {
-        OfAskedHost(path_or_device) = "{} of the host that was asked",
-        Volume(name) = "volume {}",
-        Address(address) = "address {}",
-        Container(reference) = "container {}",
-    }
-
-    /// Why a container or slot without a [`Pin`] does not leave its host.
-    Stay {
-        NoHostFits(reasons) = "no host fits: {}",
-        NoRestartPolicy = "no restart policy",
-        NotRunning = "it does not run",
-        StartedAfterDrain = "it was started after the drain; repeat berth drain to move it",
-        HostWasSilent = "its host was silent; repeat berth drain to move it",
-    }
-
-    /// What a container or slot waits for.
-    Wait {
-        CreateRetry(host, error) = "waits: {} tries again: {}",
-        MoveRetry(obstacle) = "cannot move yet and tries again: {}",
-        PlacementRetry(reason) = "is pending and tries again: {}",
-        TaskRetry(error) = "failed and tries again: {}",
-        LostHost(host, pin_or_stay) = "waits for host {}: {}",
-        LostVolume(host, volume) = "waits for host {}, which has its volume {}",
-        Image(host) = "waits for {} to fetch its image",
-    }
-
-    /// What a move adds to the reasons for a container's placement.
-    MoveNote {
-        Origin(host, cause) = "moved from {}, {}",
-        LeftData(paths, host) = "the data of its anonymous volume at {} stays on {}",
-    }
-
-    /// What a container or slot would do if its host were lost.
-    Failover {
-        Waits(cause) = "it waits for that host: {}",
-        ToStandby(host) = "it moves; {} keeps its image ready",
-        AsNewTask = "it moves, as a new task, if another host fits",
-        Conditional(condition) = "it moves {}",
-    }
-
-    /// Why a task has failed.
-    TaskError {
-        TimedOut(limit) = "timed out after {}",
-    }
-
-    /// Why a deploy has failed.
-    DeployFailure {
-        RolledBack(cause) = "update rolled back: {}",
-        Task(id, error) = "task {} failed: {}",
-    }
-
-    /// An error of the cluster API that clients act on.
-    ApiError {
-        NoCluster(advice) = "this host belongs to no cluster: {}",
-        PortOfService(port, service, id, usage) = "port '{}' is already in use by service '{}' ({}) as {}",
-        RouteOfService(route, service) = "berth.https: {} is already routed to service {}",
-        AliasOfService(alias, service) = "the container name {} is already in use by service '{}'",
-    }
-
-    /// A line of a forecast that every deploy repeats, while it says the others only when they are new.
-    Unsaved {
-        Failing(data) = "not backed up: {} (failed or overdue). See why: `berth volume snapshots`",
-    }
-
-    /// An entry among the problems of the cluster network.
-    NetworkProblem {
-        NotChecked(host, error) = "{}: not checked: {}",
-        OfHost(host, problem) = "{}: {}",
-    }
-
-    /// The reason of a healthy registration.
-    RegistrationWarning {
-        InvalidName(quoted_name, cause) = "found under its own name only: {} cannot be a service, for {}",
-    }
-}
-
-impl Wait<'_> {
-    /// Whether an attempt has failed, and is repeated for as long as it fails.
+impl Explanation {
+    /// Whether storing the message would change nothing.
     #[must_use]
-    pub fn is_retry(self) -> bool {
-        matches!(
-            self,
-            Self::CreateRetry(..) | Self::MoveRetry(_) | Self::PlacementRetry(_) | Self::TaskRetry(_)
-        )
+    pub fn is_of(&self, message: &Message) -> bool {
+        self.text == message.text() && self.reason.as_ref() == message.reason()
     }
-}
 
-impl<'a> DeployFailure<'a> {
-    /// The failures in a message and in its chain of causes.
-    pub fn chain(message: &'a str) -> impl Iterator<Item = Self> {
-        std::iter::successors(Some(message), |text| Some(text.split_once(": ")?.1)).filter_map(Self::parse)
-    }
-}
-
-impl<'a> NetworkProblem<'a> {
-    /// The entry which says that the host of this name was not checked.
+    /// The message that was stored, given the remedies of its document.
     #[must_use]
-    pub fn find_unchecked(problems: &'a [String], host: &str) -> Option<Self> {
-        let mut problems = problems.iter().filter_map(|text| Self::parse(text));
-        problems.find(|problem| matches!(problem, Self::NotChecked(name, _) if *name == host))
+    pub fn message(&self, remedies: &[Remedy]) -> Message {
+        Message::received(&self.text, remedies).with_reason(self.reason.clone())
+    }
+}
+
+/// The message's remedies belong into its document's list.
+impl From<&Message> for Explanation {
+    fn from(message: &Message) -> Self {
+        Self {
+            text: message.text().to_owned(),
+            reason: message.reason().cloned(),
+        }
+    }
+}
+
+impl From<&str> for Explanation {
+    fn from(text: &str) -> Self {
+        Self {
+            text: text.to_owned(),
+            reason: None,
+        }
+    }
+}
+
+impl Deref for Explanation {
+    type Target = str;
+
+    fn deref(&self) -> &str {
+        &self.text
+    }
+}
+
+impl fmt::Display for Explanation {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.text)
+    }
+}
+
+/// What keeps a container on a host, or what it needs there.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(tag = "kind", rename_all = "snake_case")]
+pub enum Pin {
+    /// It mounts a volume.
+    Volume {
+        /// The volume's name.
+        name: String,
+    },
+    /// It publishes a port on one address of the host.
+    Address {
+        /// That address.
+        address: IpAddr,
+    },
+    /// It binds a path of the host.
+    Path {
+        /// The bind's source.
+        path: String,
+    },
+    /// It uses a device that not every host has.
+    Device {
+        /// The device's path on the host.
+        path: String,
+    },
+    /// It is in a bridge network.
+    Network {
+        /// The network's name or ID, as the request has it.
+        name: String,
+    },
+    /// It links to another container, or shares its namespaces or volumes.
+    Container {
+        /// That container's name or ID, as the request has it.
+        reference: String,
+    },
+    /// It shares something with a container that the scheduler has not placed.
+    LocalContainer {
+        /// That container's name.
+        name: String,
+    },
+    /// It could not start again, since it needs a container that has stopped.
+    StoppedContainer {
+        /// That container's name.
+        name: String,
+    },
+    /// It could not start again, since it needs a container that is gone.
+    RemovedContainer {
+        /// That container's name or ID, as the request has it.
+        reference: String,
+    },
+    /// Its request has `reschedule:no`.
+    NeverRescheduled,
+    /// Anything else, which nothing can move.
+    Other {
+        /// What it is, for people.
+        description: String,
+    },
+}
+
+impl Pin {
+    /// The pin by the volume of this name.
+    #[must_use]
+    pub fn volume(name: impl Into<String>) -> Self {
+        Self::Volume { name: name.into() }
+    }
+
+    /// The volume's name, if a volume is the pin.
+    #[must_use]
+    pub fn volume_name(&self) -> Option<&str> {
+        let Self::Volume { name } = self else { return None };
+        Some(name)
+    }
+
+    /// Whether a request means a path or device of the host that has received it.
+    #[must_use]
+    pub fn is_host_file(&self) -> bool {
+        matches!(self, Self::Path { .. } | Self::Device { .. })
+    }
+}
+
+impl fmt::Display for Pin {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Volume { name } => write!(f, "volume {name}"),
+            Self::Address { address } => write!(f, "address {address}"),
+            Self::Path { path } => write!(f, "path {path}"),
+            Self::Device { path } => write!(f, "device {path}"),
+            Self::Network { name } => write!(f, "network {name}"),
+            Self::Container { reference } => write!(f, "container {reference}"),
+            Self::LocalContainer { name } => write!(f, "container {name} of its own socket"),
+            Self::StoppedContainer { name } => write!(f, "stopped container {name}"),
+            Self::RemovedContainer { reference } => write!(f, "removed container {reference}"),
+            Self::NeverRescheduled => f.write_str("reschedule:no"),
+            Self::Other { description } => f.write_str(description),
+        }
+    }
+}
+
+impl Fragment for Pin {
+    fn to_message(&self) -> Message {
+        let reason = self.volume_name().map(|name| Reason::Volume { name: name.to_owned() });
+        Message::from(self.to_string()).with_reason(reason)
+    }
+}
+
+/// The anonymous volumes that a moved container has left behind.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LeftData {
+    /// Their mount points as one text, which is cut if there are many.
+    pub paths: String,
+    /// The name of the host that has them.
+    pub host: String,
+}
+
+impl fmt::Display for LeftData {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { paths, host } = self;
+        write!(f, "the data of its anonymous volume at {paths} stays on {host}")
+    }
+}
+
+/// How a container has come to its host.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct PlacementNotes {
+    /// Why it has moved, and why this host was selected over the others. Only people read them.
+    pub reasons: Vec<String>,
+    /// What its move has left behind.
+    pub left_data: Option<LeftData>,
+}
+
+impl From<Vec<String>> for PlacementNotes {
+    fn from(reasons: Vec<String>) -> Self {
+        Self {
+            reasons,
+            left_data: None,
+        }
+    }
+}
+
+/// What one problem of the cluster network is about. Hosts are given by name.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(tag = "kind", rename_all = "snake_case")]
+pub enum NetworkFault {
+    /// A host is lost.
+    HostLost {
+        /// That host.
+        host: String,
+    },
+    /// A host has not responded to the check.
+    NotChecked {
+        /// That host.
+        host: String,
+    },
+    /// A host is out of the network, or misses its peers.
+    OfHost {
+        /// That host.
+        host: String,
+    },
+    /// A container's address or a published port.
+    Other,
+}
+
+impl NetworkFault {
+    /// The host that is at fault.
+    #[must_use]
+    pub fn host(&self) -> Option<&str> {
+        match self {
+            Self::HostLost { host } | Self::NotChecked { host } | Self::OfHost { host } => Some(host),
+            Self::Other => None,
+        }
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
+    use crate::message;
 
-    macro_rules! assert_round_trips {
-        ($name:ident: $($text:literal => $value:expr,)+) => {$(
-            assert_eq!($name::parse($text), Some($value));
-            assert_eq!($value.to_string(), $text);
-        )+};
-    }
-
-    // The texts in these tests are those that deployed hosts write. Do not adapt them to a new template.
     #[test]
-    fn placement_texts_round_trip() {
-        assert_round_trips! { Pin:
-            "path /srv/a b of the host that was asked" => Pin::OfAskedHost("path /srv/a b"),
-            "volume data" => Pin::Volume("data"),
-            "address 2001:db8::1" => Pin::Address("2001:db8::1"),
-            "container db" => Pin::Container("db"),
-        }
-        assert_round_trips! { Stay:
-            "no host fits: answers: not a; 1 GiB free: not b" =>
-                Stay::NoHostFits("answers: not a; 1 GiB free: not b"),
-            "no restart policy" => Stay::NoRestartPolicy,
-            "it does not run" => Stay::NotRunning,
-            "it was started after the drain; repeat berth drain to move it" => Stay::StartedAfterDrain,
-            "its host was silent; repeat berth drain to move it" => Stay::HostWasSilent,
-        }
-        assert_round_trips! { Wait:
-            "waits: a tries again: exec: not found" => Wait::CreateRetry("a", "exec: not found"),
-            "cannot move yet and tries again: full" => Wait::MoveRetry("full"),
-            "is pending and tries again: " => Wait::PlacementRetry(""),
-            "failed and tries again: task: non-zero exit (1)" => Wait::TaskRetry("task: non-zero exit (1)"),
-            "waits for host a: no restart policy" => Wait::LostHost("a", "no restart policy"),
-            "waits for host b, which has its volume data" => Wait::LostVolume("b", "data"),
-            "waits for host to fetch its image" => Wait::Image("host"),
-        }
-        assert_round_trips! { MoveNote:
-            "moved from a, which was drained" => MoveNote::Origin("a", "which was drained"),
-            "the data of its anonymous volume at /a, /b stays on c" => MoveNote::LeftData("/a, /b", "c"),
-        }
-        assert!(
-            MoveNote::LeftData("/a", "c")
-                .to_string()
-                .starts_with(crate::cluster::LEFT_DATA)
-        );
-        assert_round_trips! { Failover:
-            "it waits for that host: volume data" => Failover::Waits("volume data"),
-            "it moves; b keeps its image ready" => Failover::ToStandby("b"),
-            "it moves, as a new task, if another host fits" => Failover::AsNewTask,
-            "it moves when another host fits; none does now" =>
-                Failover::Conditional("when another host fits; none does now"),
-        }
+    fn a_reason_survives_quoting_and_a_response() {
+        let quoted = message!("it stays: {}", Pin::volume("data"));
+
+        let body = json!(quoted);
+        let received: Message = serde_json::from_value(body.clone()).unwrap();
+
+        assert_eq!(body["reason"], json!({ "kind": "volume", "name": "data" }));
+        assert_eq!(received, quoted);
     }
 
     #[test]
-    fn failure_texts_round_trip() {
-        assert_round_trips! { DeployFailure:
-            "update rolled back: no progress for 600s" => DeployFailure::RolledBack("no progress for 600s"),
-            "task 1f failed: mount failed: full" => DeployFailure::Task("1f", "mount failed: full"),
-        }
-        assert_round_trips! { ApiError:
-            "this host belongs to no cluster: berth up creates one, berth join joins one" =>
-                ApiError::NoCluster("berth up creates one, berth join joins one"),
-            "port '80' is already in use by service 'shop_web' (1f) as an ingress port" =>
-                ApiError::PortOfService("80", "shop_web", "1f", "an ingress port"),
-            "berth.https: a.example/api is already routed to service shop_web" =>
-                ApiError::RouteOfService("a.example/api", "shop_web"),
-            "the container name db is already in use by service 'shop_db'" =>
-                ApiError::AliasOfService("db", "shop_db"),
-        }
-        assert_round_trips! { NetworkProblem:
-            "b: not checked: timed out" => NetworkProblem::NotChecked("b", "timed out"),
-            "b: the host is lost" => NetworkProblem::OfHost("b", "the host is lost"),
-        }
-        assert_round_trips! { RegistrationWarning:
-            "found under its own name only: \"a/b\" cannot be a service, for it has a slash" =>
-                RegistrationWarning::InvalidName("\"a/b\"", "it has a slash"),
-        }
-    }
+    fn an_unknown_reason_does_not_hide_its_message() {
+        let body = json!({ "message": "no", "reason": { "kind": "moon", "phase": 3 } });
 
-    #[test]
-    fn a_template_must_match_the_whole_text() {
-        assert_eq!(Stay::parse(""), None);
-        assert_eq!(Stay::parse("it does not run yet"), None);
-        assert_eq!(Pin::parse("path /volume data"), None);
-        assert_eq!(Wait::parse("waits for host a"), None);
-        assert_eq!(MoveNote::parse("moved from a host that was removed"), None);
-    }
+        let received: Message = serde_json::from_value(body).unwrap();
 
-    #[test]
-    fn a_failed_task_is_found_among_the_causes() {
-        let message = "update rolled back: no progress for 5s: task 1f failed: full";
-        assert_eq!(
-            DeployFailure::chain(message).last(),
-            Some(DeployFailure::Task("1f", "full"))
-        );
+        assert_eq!((received.text(), received.reason()), ("no", Some(&Reason::Other)));
     }
 }

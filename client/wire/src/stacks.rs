@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use crate::binds::BindRecord;
 use crate::cluster::ServiceState;
 use crate::jobs::ScheduleStatus;
+use crate::reasons::Reason;
 
 /// The services under a stack's name or of all stacks, and what Compose needs to know of the responding host.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
@@ -60,12 +61,17 @@ pub struct StackService {
     pub image: String,
     /// Whether no replica serves although one should.
     pub is_down: bool,
+    /// Whether `message` says why its update was rolled back.
+    pub is_rolled_back: bool,
     /// Whether it was stopped on request.
     pub is_stopped: bool,
     /// Its labels, which are not those of its containers.
     pub labels: BTreeMap<String, String>,
     /// Why it is not well; may be empty.
     pub message: String,
+    /// What `message` says.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub message_reason: Option<Reason>,
     /// `replicated`, `global`, `replicated-job` or `global-job`.
     pub mode: String,
     /// Its name in the cluster, such as `shop_web`.

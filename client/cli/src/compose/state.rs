@@ -10,7 +10,7 @@ use berth_wire::docker::{ContainerSummary, ImageConfig, ImageInspect};
 use berth_wire::maps::CollectMap as _;
 use berth_wire::message;
 use berth_wire::message::Message;
-use berth_wire::reasons::ApiError;
+use berth_wire::reasons::Reason;
 use serde_json::Value;
 use tokio::task::JoinSet;
 
@@ -153,7 +153,7 @@ async fn stack_document(client: &EngineClient, name: &str) -> Result<Value, SdkE
 pub(super) fn lacks_route(error: &SdkError) -> bool {
     !error.may_pass()
         || error.engine_status() == Some(501)
-        || matches!(ApiError::parse(&error.to_string()), Some(ApiError::NoCluster(_)))
+        || matches!(error, SdkError::Engine { message, .. } if message.reason() == Some(&Reason::NoCluster))
 }
 
 /// Encodes a path segment or the value of a query parameter.

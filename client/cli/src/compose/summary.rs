@@ -8,7 +8,7 @@ use berth_sdk::EngineClient;
 use berth_wire::forecast::{ForecastRequest, ProjectForecast, Workload};
 use berth_wire::message;
 use berth_wire::message::Advised;
-use berth_wire::reasons::Unsaved;
+use berth_wire::reasons::Reason;
 
 use super::state::{Images, inspect_all, list_containers, percent_encode};
 use crate::documents;
@@ -79,8 +79,8 @@ async fn fetch_and_print(client: &EngineClient, name: &str, query: &str, context
 pub(super) async fn print(client: &EngineClient, forecast: &Advised<ProjectForecast>, context: Context<'_>) {
     print_services(client, forecast, context).await;
     let has_news = context.news.is_none_or(|news| !news.is_empty());
-    for line in &forecast.unsaved {
-        if has_news || matches!(Unsaved::parse(line), Some(Unsaved::Failing(_))) {
+    for (line, reason) in forecast.unsaved.iter().zip(&forecast.unsaved_reasons) {
+        if has_news || *reason == Reason::BackupsFail {
             eprint_message(forecast.message(line));
         }
     }

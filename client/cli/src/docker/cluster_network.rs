@@ -3,7 +3,6 @@
 use berth_wire::message;
 use berth_wire::message::{Advised, Message, Remedy};
 use berth_wire::network::{Backend, HostReport, Mode, NetworkReport};
-use berth_wire::reasons::NetworkProblem;
 
 use crate::args::{GlobalFlags, Output};
 use crate::docker::containers::engine_client;
@@ -40,16 +39,13 @@ fn format_report(report: &Advised<NetworkReport>) -> String {
     let mut text = format!("{}\n", format_setting(report));
     if !report.hosts.is_empty() {
         let header = ["NAME", "BLOCK", "MTU", "TUNNEL", "STATE"];
-        text += &output::format_table(
-            &header,
-            report.hosts.iter().map(|host| host_row(host, &report.problems)),
-        );
+        text += &output::format_table(&header, report.hosts.iter().map(|host| host_row(host, report)));
     }
     text.extend(problems(report).map(report_line));
     text
 }
 
-fn host_row(host: &HostReport, problems: &[String]) -> Vec<String> {
+fn host_row(host: &HostReport, report: &NetworkReport) -> Vec<String> {
     let or_dash = |text: Option<String>| text.unwrap_or_else(|| "-".to_owned());
     let tunnel = match host.backend {
         Backend::None => "-",
@@ -58,7 +54,7 @@ fn host_row(host: &HostReport, problems: &[String]) -> Vec<String> {
     };
     let state = match host.unreachable.len() {
         _ if host.problem.is_some() || host.block.is_none() => "not connected".to_owned(),
-        0 if NetworkProblem::find_unchecked(problems, &host.name).is_some() => "not checked".to_owned(),
+        0 if report.why_unchecked(&host.name).is_some() => "not checked".to_owned(),
         0 => "ok".to_owned(),
         count => format!("{count} unreachable"),
     };

@@ -12,7 +12,7 @@ use berth_wire::cluster::{Availability, HostDocument, HostRow, MoveRow, Placemen
 use berth_wire::message;
 use berth_wire::message::{Advised, Message, Remedy};
 use berth_wire::operations::RebalancePlan;
-use berth_wire::reasons::{MoveNote, Pin, Stay, Wait};
+use berth_wire::reasons::Reason;
 use serde::Deserialize as _;
 use tokio::time::sleep;
 
@@ -150,7 +150,7 @@ impl Drain<'_> {
         }
 
         let has_volume =
-            |row: &Advised<PlacementRow>| row.host == *name && matches!(Pin::parse(&row.stays), Some(Pin::Volume(_)));
+            |row: &Advised<PlacementRow>| row.host == *name && matches!(row.stays_reason, Some(Reason::Volume { .. }));
         if self.moves_volumes || !self.engine.advised_placements(None).await?.iter().any(has_volume) {
             return Ok(code);
         }
@@ -194,7 +194,7 @@ async fn report_drain(drain: &Drain<'_>) -> Outcome {
         if row.host != name {
             return is_waiting;
         }
-        let fits_nowhere = matches!(Stay::parse(&row.stays), Some(Stay::NoHostFits(_)));
+        let fits_nowhere = row.stays_reason == Some(Reason::NoHostFits);
         fits_nowhere || (is_waiting && row.stays.is_empty())
     };
     rows.retain(|row| drain.concluded_ids.contains(&row.id) && has_failed(row));
@@ -272,11 +272,7 @@ async fn follow_drain(drain: &mut Drain<'_>) -> Result<(), Failure> {
 
 /// Whether a container is on `host`, or is still moving off it, perhaps because of an earlier command.
 fn is_leaving(row: &PlacementRow, host: &str) -> bool {
-    if row.host == host {
-        return true;
-    }
-    let note = row.reasons.first().and_then(|reason| MoveNote::parse(reason));
-    !row.is_settled && matches!(note, Some(MoveNote::Origin(origin, _)) if origin == host)
+    row.host == host || (!row.is_settled && row.moved_from.as_deref() == Some(host))
 }
 
 fn waiting_message(row: &Advised<PlacementRow>) -> Message {
@@ -289,7 +285,7 @@ fn moved_message(row: &PlacementRow) -> String {
 
 /// Whether a move has failed and is being retried, or has taken a replica's volume to a host that is now lost.
 fn waits_indefinitely(row: &PlacementRow) -> bool {
-    Wait::parse(&row.waits).is_some_and(|wait| wait.is_retry() || matches!(wait, Wait::LostVolume(..)))
+    matches!(row.waits_reason, Some(Reason::Retry | Reason::LostVolume { .. }))
 }
 
 /// Without a majority no lease expires, so the reported progress would never change.
@@ -308,17 +304,15 @@ fn unmovable_reason<'a>(row: &'a PlacementRow, drained: &HostRow) -> Option<&'a 
         return Some(&row.stays);
     }
 
-    let wait = Wait::parse(&row.waits);
-    let waits_for_silent_host = drained.silent.is_some() && !matches!(wait, Some(Wait::Image(_)));
-    let is_stuck = wait.is_some_and(Wait::is_retry) || waits_for_silent_host;
+    let waits_for_silent_host = drained.silent.is_some() && !matches!(row.waits_reason, Some(Reason::Image { .. }));
+    let is_stuck = row.waits_reason == Some(Reason::Retry) || waits_for_silent_host;
     (is_stuck && !row.waits.is_empty()).then_some(&row.waits)
 }
 
 /// Message suffix for a move that left anonymous volumes on the old host.
 fn volumes_left_behind_note(row: &PlacementRow) -> String {
-    let mut notes = row.reasons.iter().filter_map(|reason| MoveNote::parse(reason));
-    let reason = notes.find(|note| matches!(note, MoveNote::LeftData(..)));
-    reason.map(|reason| format!("; {reason}")).unwrap_or_default()
+    let left = row.left_data.as_ref();
+    left.map(|left| format!("; {left}")).unwrap_or_default()
 }
 
 /// Reports whether containers still run on a drained host. Succeeds only if the host responds and runs none.
@@ -470,7 +464,7 @@ async fn execute_move(engine: &EngineClient, planned: &MoveRow, ids: &[&String])
             break rows;
         };
         progress.report(moving);
-        if Wait::parse(&moving.waits).is_some_and(Wait::is_retry) {
+        if moving.waits_reason == Some(Reason::Retry) {
             return Ok(false);
         }
 

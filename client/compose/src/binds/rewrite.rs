@@ -49,6 +49,7 @@ impl Decided<'_> {
                 if bind.is_inside() { &bind.name } else { &verdict.source }
             ),
             remedy: verdict.remedy.clone(),
+            is_address: false,
         });
         pins.collect()
     }
@@ -106,6 +107,7 @@ impl Decider<'_> {
             for hardware in &requirements[member.service].hardware {
                 outcome.report.pins.push(BindPin {
                     cause: format!("{hardware}{suffix}"),
+                    is_address: hardware.is_address(),
                     remedy: "choose the hosts that have it in deploy.placement.constraints".to_owned(),
                 });
             }

@@ -6,7 +6,7 @@ use berth_wire::docker::ImageInspect;
 
 use super::deploy::Deployment;
 use super::status::StackStatus;
-use super::storage::{VolumeGroup, hardware, has_movable_volume, inherited_constraints};
+use super::storage::{Hardware, VolumeGroup, hardware, has_movable_volume, inherited_constraints};
 use crate::error::Result;
 use crate::interpolate::Warnings;
 use crate::names;
@@ -27,8 +27,8 @@ pub(crate) struct HostRequirements {
     pub(crate) has_volume: bool,
     /// The other services that volumes keep on its host.
     pub(crate) partners: BTreeSet<String>,
-    /// Describes the devices and addresses that it needs.
-    pub(crate) hardware: Vec<String>,
+    /// The devices and addresses that it needs.
+    pub(crate) hardware: Vec<Hardware>,
     /// The ID of the host to which its last deploy tied it.
     pub(crate) stored_host: Option<String>,
 }

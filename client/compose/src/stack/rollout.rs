@@ -7,7 +7,7 @@ use berth_wire::cluster::ServiceState;
 use berth_wire::maps::CollectMap as _;
 use berth_wire::message;
 use berth_wire::message::{Message, printable};
-use berth_wire::reasons::DeployFailure;
+use berth_wire::reasons::Reason;
 use serde::Deserialize;
 
 use super::status::{StackService, StackStatus, StackTask};
@@ -441,11 +441,7 @@ impl Entry {
             return;
         }
 
-        let is_rolled_back = matches!(
-            DeployFailure::parse(&stored.message),
-            Some(DeployFailure::RolledBack(_))
-        );
-        if is_rolled_back && self.target.version == Some(stored.version) {
+        if stored.is_rolled_back && self.target.version == Some(stored.version) {
             // This waited for the rollback of an earlier deploy, whose failure a write clears.
             self.phase = Phase::Queued;
             return;
@@ -535,11 +531,7 @@ fn failures_in_a_row(service: &StackService) -> u32 {
 
 /// The task that the service's message names, or else the last one of its current spec that failed.
 fn failed_task(service: &StackService) -> Option<&StackTask> {
-    let is_named = |task: &&StackTask| {
-        // A task's ID is a prefix of its container's.
-        DeployFailure::chain(&service.message)
-            .any(|failure| matches!(failure, DeployFailure::Task(id, _) if task.id.starts_with(id)))
-    };
+    let is_named = |task: &&StackTask| matches!(&service.message_reason, Some(Reason::TaskFailed { task: id }) if task.id.starts_with(id.as_str()));
     let has_failed = |task: &&StackTask| task.is_up_to_date && ["failed", "rejected"].contains(&task.state.as_str());
     let last = service.tasks.iter().filter(has_failed).max_by_key(|task| task.time);
     service.tasks.iter().find(is_named).or(last)

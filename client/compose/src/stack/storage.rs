@@ -2,6 +2,7 @@
 //! survive an update, and host paths on one host.
 
 use std::collections::BTreeSet;
+use std::fmt;
 use std::path::Path;
 
 use berth_wire::data::connected_sets;
@@ -99,22 +100,47 @@ pub(super) fn needs_project_host(project: &Project, deployment: &Deployment<'_>)
     uses_host && !deployment.mode.is_global && !deployment.chooses_hosts()
 }
 
-/// Describes the devices, disks and addresses of one host that a service uses.
-pub(super) fn hardware(project: &Project, service: &Service) -> Vec<String> {
-    let devices = service
-        .host
-        .devices
-        .iter()
-        .flatten()
-        .map(|device| format!("device {}", device.path_on_host));
+/// A part of one host that a service uses.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Hardware {
+    Device { path: String },
+    Address { address: String },
+    Disk { volume: String },
+}
+
+impl Hardware {
+    pub(crate) fn is_address(&self) -> bool {
+        matches!(self, Self::Address { .. })
+    }
+}
+
+impl fmt::Display for Hardware {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Device { path } => write!(f, "device {path}"),
+            Self::Address { address } => write!(f, "address {address}"),
+            Self::Disk { volume } => write!(f, "the disk of volume {volume}"),
+        }
+    }
+}
+
+/// The devices, disks and addresses of one host that a service uses.
+pub(super) fn hardware(project: &Project, service: &Service) -> Vec<Hardware> {
+    let devices = service.host.devices.iter().flatten().map(|device| Hardware::Device {
+        path: device.path_on_host.clone(),
+    });
     let bindings = service.host.port_bindings.values().flatten().flatten();
     let addresses = bindings
         .filter(|one| has_host_address(one))
-        .map(|one| format!("address {}", one.host_ip));
+        .map(|one| Hardware::Address {
+            address: one.host_ip.clone(),
+        });
     let disks = named_volumes(project, service).into_iter().filter(|volume| {
         VolumeKind::of(&volume.create.driver_opts) == VolumeKind::HostPath && volume.bound_directory().is_none()
     });
-    let disks = disks.map(|volume| format!("the disk of volume {}", volume.create.name));
+    let disks = disks.map(|volume| Hardware::Disk {
+        volume: volume.create.name.clone(),
+    });
     devices.chain(addresses).chain(disks).collect()
 }
 

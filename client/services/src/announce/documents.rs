@@ -4,7 +4,6 @@
 use std::collections::BTreeMap;
 
 use berth_wire::maps::CollectMap as _;
-use berth_wire::reasons::RegistrationWarning;
 use berth_wire::registration::details::{CheckState, Details, STATE_MAINTENANCE};
 use berth_wire::registration::{RegisteredPort, Registration};
 use serde::{Deserialize, Serialize};
@@ -92,6 +91,9 @@ pub struct InstanceDocument {
     pub state: String,
     /// A human-readable explanation of the state.
     pub reason: String,
+    /// The invalid service name that a healthy instance has asked for. `reason` says what is wrong with it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub refused_name: Option<String>,
     /// When the state last changed, in RFC 3339 format.
     pub since: String,
 }
@@ -122,6 +124,15 @@ pub struct PortDocument {
 }
 
 impl InstanceDocument {
+    /// Whether the instance has asked for this service name, which is invalid.
+    #[must_use]
+    pub fn was_refused_as(&self, name: &str) -> bool {
+        match &self.refused_name {
+            Some(refused) => refused == name,
+            None => berth_upgrade::cluster::reasons::says_name_was_refused(&self.reason, name),
+        }
+    }
+
     /// The port that stands for the instance in Consul's lists, for a caller that reaches all its ports.
     pub fn main_port(&self) -> Option<&PortDocument> {
         let is_main = |port: &&PortDocument| port.own_name.is_empty() || port.own_name == self.service;
@@ -244,11 +255,17 @@ pub(super) fn describe_instance(
     let (port_settings, settings_warning) = differing_settings(container, &offered);
 
     let (state, mut reason) = state_and_reason(container, endpoints, host_settings);
+    let mut refused_name = None;
     if state == STATE_HEALTHY {
         // The reason of a healthy instance holds its warnings.
         let mut warnings = Vec::new();
-        if !reason.is_empty() {
-            warnings.push(reason);
+        let invalid_name = |endpoint: &&RegisteredPort| ServiceSettings::new(container, endpoint.port).name().err();
+        if let Some(refused) = offered.iter().find_map(invalid_name) {
+            warnings.push(format!(
+                "found under its own name only: {:?} cannot be a service, for {}",
+                refused.name, refused.reason
+            ));
+            refused_name = Some(refused.name);
         }
         warnings.extend(metadata.omitted.iter().cloned());
         warnings.extend(omitted_private_attributes(container));
@@ -286,6 +303,7 @@ pub(super) fn describe_instance(
         port_settings,
         state,
         reason,
+        refused_name,
         since: container.since.clone(),
         ..InstanceDocument::default()
     };
@@ -375,18 +393,10 @@ fn state_and_reason(
     }
 
     // One reachable port makes the instance healthy. Without one, the first port's problem is the reason.
-    let refused_name = offered
-        .clone()
-        .find_map(|endpoint| ServiceSettings::new(container, endpoint.port).name().err());
     let mut first_problem = None;
     for endpoint in offered {
         match address_to_register(endpoint, host_settings.advertised) {
-            Ok(_) => {
-                let warning = refused_name.map(|refused| {
-                    RegistrationWarning::InvalidName(&format!("{:?}", refused.name), refused.reason).to_string()
-                });
-                return (STATE_HEALTHY.to_owned(), warning.unwrap_or_default());
-            }
+            Ok(_) => return (STATE_HEALTHY.to_owned(), String::new()),
             Err(reason) => first_problem = first_problem.or(Some(reason)),
         }
     }

@@ -4,7 +4,7 @@ use berth_scheduler::CommandError;
 use berth_wire::backups::InvalidVolumeName;
 use berth_wire::message::{Fragment, Message};
 use berth_wire::network::CallError;
-use berth_wire::reasons::ApiError;
+use berth_wire::reasons::Reason;
 use berth_wire::{failure, message};
 use http::StatusCode;
 
@@ -43,13 +43,12 @@ pub enum ClusterError {
 }
 
 fn no_cluster_message() -> Message {
-    let advice = message!(
-        "create one: {}. Or join one: {}",
+    let message = message!(
+        "this host belongs to no cluster: create one: {}. Or join one: {}",
         remedies::init_cluster(),
         remedies::join()
     );
-    let text = ApiError::NoCluster(advice.text()).to_string();
-    advice.with_text(text)
+    message.with_reason(Reason::NoCluster)
 }
 
 impl Fragment for ClusterError {

@@ -4,12 +4,15 @@
 //! crate. That says what happened, then why, then a few remedies, each of which works in that state.
 
 /// Declares the causes of one subject from a table: each variant with its fields, and the arguments of `message!` that
-/// word it. Those arguments see the fields by reference.
+/// word it. If programs act on it, a second arrow gives its `Reason`. Both see the fields by reference.
 macro_rules! causes {
     (
         $(#[$doc:meta])*
         $subject:ident {
-            $($(#[$variant_doc:meta])* $variant:ident $({ $($field:ident: $type:ty),+ $(,)? })? => ($($words:tt)+),)+
+            $(
+                $(#[$variant_doc:meta])*
+                $variant:ident $({ $($field:ident: $type:ty),+ $(,)? })? => ($($words:tt)+) $(=> $reason:expr)?,
+            )+
         }
     ) => {
         $(#[$doc])*
@@ -22,7 +25,8 @@ macro_rules! causes {
             fn to_message(&self) -> berth_wire::message::Message {
                 match self {
                     $(Self::$variant $({ $($field),+ })? => {
-                        berth_wire::message!($($words)+).with_cause(stringify!($variant))
+                        $crate::causes::named(berth_wire::message!($($words)+), stringify!($variant))
+                            $(.with_reason($reason))?
                     })+
                 }
             }
@@ -75,7 +79,7 @@ use std::sync::Arc;
 use berth_wire::clock::{NANOS_PER_SECOND, render_zulu};
 use berth_wire::message::{Fragment, Message};
 
-pub(crate) use backups::{BackupCause, NotSaving, failing_backups};
+pub(crate) use backups::{BackupCause, NotSaving};
 pub(crate) use cluster::{ClusterCause, Excess};
 pub(crate) use containers::ContainerCause;
 pub(crate) use documents::DocumentCause;
@@ -122,7 +126,7 @@ impl Fragment for Cause {
     }
 }
 
-/// Two causes are equal if they have the same name, text and remedies.
+/// Two causes are equal if they have the same name, text, reason and remedies.
 impl PartialEq for Cause {
     fn eq(&self, other: &Self) -> bool {
         self.to_message() == other.to_message()
@@ -153,6 +157,13 @@ impl From<&str> for Cause {
     fn from(text: &str) -> Self {
         Self::new(text.to_owned())
     }
+}
+
+/// Gives the words of a cause its name.
+fn named(words: Message, name: &'static str) -> Message {
+    #[cfg(test)]
+    let words = crate::tests::rewording::reword(words);
+    words.with_cause(name)
 }
 
 /// Words a cause for a field that stores only its text.

@@ -11,6 +11,7 @@ mod placement;
 mod problem_watch;
 mod released;
 mod restore;
+pub(crate) mod rewording;
 mod services;
 mod volumes;
 

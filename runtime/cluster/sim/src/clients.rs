@@ -8,6 +8,7 @@ use berth_scheduler::{
 };
 use berth_wire::cluster::{Availability, HostSettings};
 use berth_wire::ids::{ContainerId, HostId};
+use berth_wire::reasons::Pin;
 use berth_wire::transaction::Write;
 
 use crate::network::RequestOrigin;
@@ -190,7 +191,7 @@ impl World {
             request.affinities.push(parse_rule("apart!=yes"));
         }
         if self.percent_chance(8) {
-            request.requirements.bound = Some("volume data".to_owned());
+            request.requirements.bound = Some(Pin::volume("data"));
         }
     }
 
@@ -320,7 +321,9 @@ fn add_colocation_constraint(request: &mut Request, state: &State, tie: LocalRes
     }
     request.requirements.ties.insert(tie.clone());
     request.pins.push(ResourceLocation {
-        description: format!("{tie:?}"),
+        subject: Pin::Other {
+            description: format!("{tie:?}"),
+        },
         tie,
         hosts,
         is_soft,

@@ -54,7 +54,7 @@ impl World {
         {
             return Ok(());
         }
-        let waits = container.plan.as_ref().map_or("", |plan| &plan.waits);
+        let waits = container.plan.as_ref().map_or("", |plan| &plan.waits.text);
         let Some(host) = container.host().filter(|_| container.reported_status().is_some()) else {
             return check_invariant(!waits.is_empty(), 6, || {
                 format!("{id} is not created and has no wait reason")

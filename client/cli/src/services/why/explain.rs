@@ -7,7 +7,6 @@ use berth_wire::message;
 use berth_wire::message::{Advised, Message};
 use berth_wire::network::Cidr;
 use berth_wire::problems::{Problem, Severity};
-use berth_wire::reasons::RegistrationWarning;
 use berth_wire::stacks::StackService;
 use serde::{Serialize, Serializer};
 
@@ -114,7 +113,6 @@ fn serialize_text<S: Serializer>(message: &Message, serializer: S) -> Result<S::
 /// service name that it failed to register under.
 pub(super) fn matches_name(instance: &InstanceDocument, name: &str) -> bool {
     let by_id = name.len() >= MIN_ID_PREFIX_LEN && instance.id.starts_with(name);
-    let warning = RegistrationWarning::parse(&instance.reason);
     instance.service == name
         || qualified_name(&instance.project, &instance.name, &instance.service) == name
         || instance.name == name
@@ -122,8 +120,7 @@ pub(super) fn matches_name(instance: &InstanceDocument, name: &str) -> bool {
             .rsplit_once('.')
             .is_some_and(|(service, _)| service == name && is_task(instance))
         || by_id
-        || !name.is_empty()
-            && matches!(warning, Some(RegistrationWarning::InvalidName(quoted, _)) if quoted == format!("{name:?}"))
+        || !name.is_empty() && instance.was_refused_as(name)
 }
 
 fn is_task(instance: &InstanceDocument) -> bool {

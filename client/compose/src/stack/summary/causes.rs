@@ -7,7 +7,7 @@ use berth_wire::forecast::{Obstacle, ObstacleKind, Workload};
 use berth_wire::host_paths::holds_files;
 use berth_wire::message;
 use berth_wire::message::{Message, Remedy};
-use berth_wire::reasons::Pin;
+use berth_wire::reasons::Reason;
 
 use super::{Row, Summary, listed};
 use crate::names::PROJECT_HOST_LABEL;
@@ -30,11 +30,11 @@ impl Causes {
     /// Words the obstacles of one service, each with its remedy.
     pub(super) fn of(summary: &Summary<'_>, row: &Row<'_>, obstacles: &BTreeSet<Obstacle>) -> Self {
         let mut causes = Self::default();
-        for Obstacle { kind, subject } in obstacles {
+        for Obstacle { kind, subject, reason } in obstacles {
             match kind {
                 ObstacleKind::Volume => causes.add_volume(summary, row, subject),
                 ObstacleKind::Constraint => causes.add_constraint(summary, row, subject),
-                ObstacleKind::Pin => causes.add_container_pin(row, subject),
+                ObstacleKind::Pin => causes.add_container_pin(row, subject, reason.as_ref()),
 
                 ObstacleKind::Ports if row.service.workload == Workload::Containers => causes.add(
                     &format!("each replica needs a host with {subject}"),
@@ -170,9 +170,9 @@ impl Causes {
     }
 
     /// A host reports only the first thing that ties a plain container.
-    fn add_container_pin(&mut self, row: &Row<'_>, pin: &str) {
+    fn add_container_pin(&mut self, row: &Row<'_>, pin: &str, reason: Option<&Reason>) {
         self.add_bind_pins(row);
-        if matches!(Pin::parse(pin), Some(Pin::Volume(_))) {
+        if matches!(reason, Some(Reason::Volume { .. })) {
             self.add(pin, NETWORK_STORAGE);
             self.add("", "make the project a stack, by setting deploy.replicas");
         } else if row.binds.pins.is_empty() {
@@ -183,7 +183,7 @@ impl Causes {
     fn add_bind_pins(&mut self, row: &Row<'_>) {
         let pins = &row.binds.pins;
         for pin in pins {
-            if matches!(Pin::parse(&pin.cause), Some(Pin::Address(_))) {
+            if pin.is_address {
                 self.add(&pin.cause, OPEN_PORT);
                 continue;
             }

@@ -7,6 +7,7 @@ use berth_scheduler::{Instance, LocalResource, LocalState, Request, Requirements
 use berth_wire::cluster::Reserved;
 use berth_wire::docker::ContainerInspect;
 use berth_wire::ids::ContainerId;
+use berth_wire::reasons::Pin;
 use serde_json::Value;
 
 use super::AgentState;
@@ -259,7 +260,7 @@ impl EngineObserver {
     /// Returns the name of a stopped or removed container that this running container needs (through a shared
     /// namespace or link) to restart on any host. Links to removed containers are ignored, because moving to
     /// another host drops them.
-    fn missing_dependency(&self, inspected: &ContainerInspect, request: &Request) -> Option<String> {
+    fn missing_dependency(&self, inspected: &ContainerInspect, request: &Request) -> Option<Pin> {
         if !inspected.state.running || inspected.state.restarting {
             return None;
         }
@@ -276,10 +277,12 @@ impl EngineObserver {
             let is_linked = host.links.is_some() && has_link_to(request, reference);
             match self.placed.get(id) {
                 Some(target) if !target.state.running && (shares_namespace || is_linked) => {
-                    return Some(format!("stopped container {}", target.name.trim_start_matches('/')));
+                    let name = target.name.trim_start_matches('/').to_owned();
+                    return Some(Pin::StoppedContainer { name });
                 }
                 None if shares_namespace && !self.local_containers.contains_key(id) => {
-                    return Some(format!("removed container {reference}"));
+                    let reference = reference.to_owned();
+                    return Some(Pin::RemovedContainer { reference });
                 }
                 Some(_) | None => {}
             }
@@ -295,7 +298,7 @@ impl EngineObserver {
         inspected: &ContainerInspect,
         request: &Request,
         own: &Requirements,
-    ) -> Option<String> {
+    ) -> Option<Pin> {
         let itself = LocalResource::Container(id.clone());
         let shares = |entry: &LocalContainer| {
             entry.ties.contains(&itself)
@@ -307,7 +310,9 @@ impl EngineObserver {
                 .local_containers
                 .values()
                 .find(|entry| entry.is_task == is_task && shares(entry));
-            found.map(|entry| format!("container {} of its own socket", entry.name))
+            found.map(|entry| Pin::LocalContainer {
+                name: entry.name.clone(),
+            })
         };
         let immovable = own.bound.clone().filter(|_| own.bound_volume().is_none());
         immovable

@@ -18,13 +18,10 @@ pub(super) type ReferenceReplacements<'a> = BTreeMap<&'a str, Option<&'a Contain
 /// The other containers that a create request refers to: each name or ID as given, with the ID it resolved to
 /// at creation.
 pub(super) fn resolved_references(request: &Request) -> impl Iterator<Item = (&str, &ContainerId)> {
-    request
-        .pins
-        .iter()
-        .filter_map(|pin| match (&pin.tie, Pin::parse(&pin.description)?) {
-            (LocalResource::Container(id), Pin::Container(reference)) => Some((reference, id)),
-            _ => None,
-        })
+    request.pins.iter().filter_map(|pin| match (&pin.tie, &pin.subject) {
+        (LocalResource::Container(id), Pin::Container { reference }) => Some((reference.as_str(), id)),
+        _ => None,
+    })
 }
 
 /// Splits `NAME[:SUFFIX]` into container name and suffix.

@@ -151,16 +151,13 @@ pub(crate) fn are_changes_reported(inspected: &ContainerInspect, observed: &Cont
 }
 
 /// What pins a container to this host. A volume comes last, because it is the only pin that a drain can move.
-fn pin_reason(inspected: &ContainerInspect, request: &Request) -> Option<String> {
+fn pin_reason(inspected: &ContainerInspect, request: &Request) -> Option<Pin> {
     let requested = &request.requirements;
     if requested.bound.is_some() && requested.bound_volume().is_none() {
         return requested.bound.clone();
     }
-    let of_host = request.pins.iter().find_map(|pin| match Pin::parse(&pin.description)? {
-        Pin::OfAskedHost(resource) => Some(resource),
-        Pin::Address(_) => Some(pin.description.as_str()),
-        Pin::Volume(_) | Pin::Container(_) => None,
-    });
+    let mut needed = request.pins.iter().map(|pin| &pin.subject);
+    let of_host = needed.find(|pin| pin.is_host_file() || matches!(pin, Pin::Address { .. }));
     // Mounts may be inherited from a container that has since been removed.
     let mounts = &inspected.mounts;
     let path = mounts
@@ -170,10 +167,14 @@ fn pin_reason(inspected: &ContainerInspect, request: &Request) -> Option<String>
         .iter()
         .find(|mount| mount.kind == "volume" && !is_anonymous_volume(&mount.name));
     of_host
-        .map(str::to_owned)
-        .or_else(|| path.map(|mount| format!("path {}", mount.source)))
+        .cloned()
+        .or_else(|| {
+            path.map(|mount| Pin::Path {
+                path: mount.source.clone(),
+            })
+        })
         .or_else(|| requested.bound.clone())
-        .or_else(|| volume.map(|mount| Pin::Volume(&mount.name).to_string()))
+        .or_else(|| volume.map(|mount| Pin::volume(&mount.name)))
 }
 
 /// The container's requested endpoint settings per network, without engine-assigned values.
@@ -200,23 +201,29 @@ mod tests {
 
     #[test]
     fn a_volume_is_reported_only_if_nothing_else_pins() {
-        for (description, expected) in [
-            ("network late", "volume data"),
-            ("address 192.0.2.1", "address 192.0.2.1"),
-            ("device /dev/sda of the host that was asked", "device /dev/sda"),
+        let network = Pin::Network {
+            name: "late".to_owned(),
+        };
+        let address = Pin::Address {
+            address: [192, 0, 2, 1].into(),
+        };
+        let device = Pin::Device {
+            path: "/dev/sda".to_owned(),
+        };
+        for (subject, expected) in [
+            (network, Pin::volume("data")),
+            (address.clone(), address),
+            (device.clone(), device),
         ] {
             let mut request = Request::default();
-            request.requirements.bound = Some("volume data".to_owned());
+            request.requirements.bound = Some(Pin::volume("data"));
             request.pins.push(berth_scheduler::ResourceLocation {
                 tie: LocalResource::Host,
-                description: description.to_owned(),
+                subject,
                 hosts: Vec::new(),
                 is_soft: false,
             });
-            assert_eq!(
-                pin_reason(&ContainerInspect::default(), &request).as_deref(),
-                Some(expected)
-            );
+            assert_eq!(pin_reason(&ContainerInspect::default(), &request), Some(expected));
         }
     }
 

@@ -18,7 +18,6 @@ use berth_wire::labels::COMPOSE_PROJECT_LABEL;
 use berth_wire::message;
 use berth_wire::message::{Advised, Message, Remedy};
 use berth_wire::network::{Mode, NetworkReport};
-use berth_wire::reasons::NetworkProblem;
 use berth_wire::releases::{ReleaseList, ReleaseRow};
 use berth_wire::stacks::StackService;
 use serde::Serialize;
@@ -27,7 +26,7 @@ use serde_json::{Value, json};
 use super::report_message;
 use crate::cluster::JoinedHost;
 use crate::identity::machine::now;
-use crate::network::report::{HOST_LOST, LocalReports, build_report};
+use crate::network::report::{LocalReports, build_report};
 use crate::state::view::View;
 
 /// The command that has the details of a container, task or service.
@@ -336,14 +335,7 @@ impl Overview {
         let mut advised = build_report(&self.view, &LocalReports::new());
         let report = &mut advised.document;
         // Lost hosts are reported on their own.
-        for host in report
-            .hosts
-            .iter()
-            .filter(|host| self.view.is_host_lost(&HostId::new(&host.id)))
-        {
-            let lost = Some(NetworkProblem::OfHost(&host.name, HOST_LOST));
-            report.problems.retain(|text| NetworkProblem::parse(text) != lost);
-        }
+        report.forget_lost_hosts();
 
         let of_hosts = report.hosts.iter_mut().filter_map(|host| host.problem.as_mut());
         let texts = report.problems.iter_mut().chain(of_hosts);

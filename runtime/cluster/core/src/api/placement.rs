@@ -17,7 +17,6 @@ use berth_wire::cluster::{Availability, HostRow, MoveRow, Strategy};
 use berth_wire::ids::HostId;
 use berth_wire::message::Advised;
 use berth_wire::operations::RebalancePlan;
-use berth_wire::reasons::Failover;
 use berth_wire::transaction::{SetWrite, Transaction, Write};
 use serde::Deserialize;
 use serde_json::json;
@@ -189,9 +188,9 @@ pub(super) async fn get_placements(State(cluster): State<Arc<Cluster>>, name: Op
     let hosts = joined.host_rows_with_voter_status().await;
     for Advised { document: row, .. } in &mut rows {
         row.reasons.extend(joined.store.warnings(&view, &joined.identity.id));
-        let would_move = !matches!(Failover::parse(&row.fail_over), None | Some(Failover::Waits(_)));
-        if would_move && !has_majority_without(&hosts, &row.host) {
-            row.fail_over = Failover::Waits("without it the store has no majority").to_string();
+        if row.fails_over && !has_majority_without(&hosts, &row.host) {
+            row.fails_over = false;
+            "it waits for that host: without it the store has no majority".clone_into(&mut row.fail_over);
         }
     }
     json_response(&rows)

@@ -340,6 +340,9 @@ async fn container_details(joined: &JoinedHost, overview: &Overview, id: &Contai
     let cause = failure_cause(joined, overview, &row).await;
     let mut placement = explain_placement(&overview.view, id);
     if let Some(Advised { document, remedies }) = &mut placement {
+        // The page shows only the texts. Their values would repeat what is withheld of those.
+        (document.volume, document.left_data) = (None, None);
+        (document.waits_reason, document.stays_reason) = (None, None);
         let texts = [&mut document.fail_over, &mut document.waits, &mut document.stays];
         overview.redact_report(WHY_COMMAND, texts.into_iter().chain(&mut document.reasons), remedies);
     }

@@ -9,7 +9,6 @@ use berth_wire::ids::HostId;
 use berth_wire::message;
 use berth_wire::message::{Advised, Message, Remedy};
 use berth_wire::network::{HostReport, Mode, NetworkReport, PathReport};
-use berth_wire::reasons::NetworkProblem;
 
 use super::report::{ADDRESS_CONFLICT, describe_old_copy};
 
@@ -55,7 +54,7 @@ pub(crate) fn explain_path(
     let uses_tunnel = from.host != to.host && !to.networks.contains_key("host");
     let problem = [from, to].into_iter().filter(|_| uses_tunnel).find_map(|end| {
         let host = report.hosts.iter().find(|host| host.id == end.host)?;
-        let unchecked = NetworkProblem::find_unchecked(&report.problems, &host.name);
+        let unchecked = report.why_unchecked(&host.name);
         let text = describe_problem(host).or_else(|| unchecked.map(|text| format!("host {text}")))?;
         let mut problem = Message::from(text);
         problem.add_remedies(&report.remedies);

@@ -10,15 +10,12 @@ use berth_wire::ids::{ContainerId, HostId};
 use berth_wire::message;
 use berth_wire::message::{Advised, Message, Remedy};
 use berth_wire::network::{Cidr, HostReport, LocalStatus, Mode, NetworkReport, parse_port_key};
-use berth_wire::reasons::NetworkProblem;
+use berth_wire::reasons::NetworkFault;
 use serde::{Deserialize, Serialize};
 
 use super::remote_machines::behind_default_route;
 use super::{APPLY_TIMEOUT, NetworkAgent, probes, tunnel_of};
 use crate::error::ClusterError;
-
-/// The problem of a host without a lease.
-pub(crate) const HOST_LOST: &str = "the host is lost";
 
 /// The problem of an address that a container has kept while its host was outside the network.
 pub(super) const ADDRESS_CONFLICT: &str = "now has another owner: restart it, or give it another --ip";
@@ -132,7 +129,7 @@ fn observe_host(state: &State, id: &HostId, responses: &LocalReports) -> LocalRe
     let mut report = response.cloned().and_then(Result::ok).or(published).unwrap_or_default();
     let problem = &mut report.status.problem;
     if state.is_host_lost(id) {
-        *problem = Some(HOST_LOST.to_owned());
+        *problem = Some("the host is lost".to_owned());
     } else if tunnel.is_none() && problem.is_none() {
         *problem = Some("it has not entered the network".to_owned());
     }
@@ -224,21 +221,31 @@ pub(crate) fn build_report(state: &State, responses: &LocalReports) -> Advised<N
         let name = &host.document.name;
         let status = &host.local.status;
         if let Some(problem) = &status.problem {
-            report.problems.push(NetworkProblem::OfHost(name, problem).to_string());
+            let fault = if state.is_host_lost(host.id) {
+                NetworkFault::HostLost { host: name.clone() }
+            } else {
+                NetworkFault::OfHost { host: name.clone() }
+            };
+            report.add_problem(fault, format!("{name}: {problem}"));
         } else if let Some(Err(error)) = responses.get(host.id) {
-            report
-                .problems
-                .push(NetworkProblem::NotChecked(name, &advised.record_and_render(error)).to_string());
+            let error = advised.record_and_render(error);
+            report.add_problem(
+                NetworkFault::NotChecked { host: name.clone() },
+                format!("{name}: not checked: {error}"),
+            );
         }
 
         let silent_peers = host.silent_peers(&hosts);
         for (port, peers) in &silent_peers {
-            let problem = format!("no response from {} at {port}/udp", peers.join(", "));
-            report.problems.push(NetworkProblem::OfHost(name, &problem).to_string());
+            let problem = format!("{name}: no response from {} at {port}/udp", peers.join(", "));
+            report.add_problem(NetworkFault::OfHost { host: name.clone() }, problem);
         }
-        report.problems.extend(host.local.describe_conflicts(name));
+        for conflict in host.local.describe_conflicts(name) {
+            report.add_problem(NetworkFault::Other, conflict);
+        }
         for old_copy in describe_old_copies(state, host.id, host.document) {
-            report.problems.push(advised.record_and_render(old_copy));
+            let problem = advised.record_and_render(old_copy);
+            report.add_problem(NetworkFault::Other, problem);
         }
 
         report.hosts.push(HostReport {

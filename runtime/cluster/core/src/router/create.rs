@@ -328,7 +328,7 @@ impl Router {
         }
 
         let reason = match plan {
-            Some(plan) if !plan.waits.is_empty() => message!(": it {}", Message::received(&plan.waits, &plan.remedies)),
+            Some(plan) if !plan.waits.is_empty() => message!(": it {}", plan.waits.message(&plan.remedies)),
             Some(_) | None => Message::default(),
         };
         Err(self.with_write_errors(message!("no host has created the container in time{}", reason)))

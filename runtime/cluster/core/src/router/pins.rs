@@ -18,7 +18,7 @@ use serde::de::DeserializeOwned;
 use super::images::resolved_image;
 use super::networks::network_id_in;
 use super::overlays::would_be_overlay;
-use super::request::{describe_first_host_path, first_specific_host_ip, host_paths, named_volumes};
+use super::request::{first_host_file, first_specific_host_ip, host_paths, named_volumes};
 use super::short_ids::is_short_id;
 use super::{RESPONSE_TIMEOUT, Router};
 use crate::agent::documents::{
@@ -190,25 +190,16 @@ impl Router {
                 }
             }
             // `bound` names the first thing that keeps the container from moving.
-            request
-                .requirements
-                .bound
-                .get_or_insert_with(|| Pin::Volume(name).to_string());
+            request.requirements.bound.get_or_insert_with(|| Pin::volume(name));
         }
 
         // A port that is published on a specific address needs the host that has this address.
-        if let Some(address) = first_specific_host_ip(config).map(|address| address.to_string()) {
-            let host_with_address = self.host_with_address(&address);
-            let description = Pin::Address(&address).to_string();
-            request.requirements.bound.get_or_insert_with(|| description.clone());
+        if let Some(address) = first_specific_host_ip(config) {
+            let host_with_address = self.host_with_address(&address.to_string());
+            let subject = Pin::Address { address };
+            request.requirements.bound.get_or_insert_with(|| subject.clone());
             let is_soft = false;
-            add_host_restriction(
-                request,
-                LocalResource::Host,
-                description,
-                vec![host_with_address],
-                is_soft,
-            );
+            add_host_restriction(request, LocalResource::Host, subject, vec![host_with_address], is_soft);
         }
         self.pin_to_path_host(request, parsed);
         Ok(result)
@@ -233,16 +224,18 @@ impl Router {
                 Err(_) => return,
             },
         };
-        let description = Pin::Container(name).to_string();
-        add_host_restriction(request, LocalResource::Container(id), description, hosts, false);
+        let subject = Pin::Container {
+            reference: name.to_owned(),
+        };
+        add_host_restriction(request, LocalResource::Container(id), subject, hosts, false);
     }
 
     /// Pins a forecast's container to this host, where its deploy would create the volume.
     fn pin_to_planned_volume(&self, request: &mut Request, volume: &VolumeCreate) {
         let is_soft = VolumeKind::of(&volume.driver_opts) == VolumeKind::Managed || !request.constraints.is_empty();
         let tie = LocalResource::Volume(volume.name.clone());
-        let description = Pin::Volume(&volume.name).to_string();
-        add_host_restriction(request, tie, description, vec![self.identity.id.clone()], is_soft);
+        let subject = Pin::volume(&volume.name);
+        add_host_restriction(request, tie, subject, vec![self.identity.id.clone()], is_soft);
     }
 
     /// Pins a forecast's container to a network that its deploy would create. That has no ID yet, so its name stands
@@ -259,7 +252,7 @@ impl Router {
         add_host_restriction(
             request,
             LocalResource::Network(name.clone()),
-            format!("network {name}"),
+            Pin::Network { name: name.clone() },
             hosts,
             true,
         );
@@ -272,16 +265,15 @@ impl Router {
         {
             request.host_paths = host_paths(config, true).map(str::to_owned).collect();
         }
-        if let Some(description) = self.pinning_host_path(config) {
+        if let Some(subject) = self.pinning_host_path(config) {
             // If the container has a hard placement constraint, its host path (such as a bind mount) refers
             // to the host that the constraint selects, not to this one.
             let is_chosen = request.constraints.iter().any(|rule| !rule.is_soft());
-            request.requirements.bound.get_or_insert_with(|| description.clone());
-            let description = Pin::OfAskedHost(&description).to_string();
+            request.requirements.bound.get_or_insert_with(|| subject.clone());
             add_host_restriction(
                 request,
                 LocalResource::Host,
-                description,
+                subject,
                 vec![self.identity.id.clone()],
                 is_chosen,
             );
@@ -313,8 +305,8 @@ impl Router {
         Ok(request.pins.iter().any(|pin| pin.hosts.contains(this_host)))
     }
 
-    fn pinning_host_path(&self, config: &HostConfig) -> Option<String> {
-        describe_first_host_path(config, self.store.snapshot().network.mode() != Mode::Off)
+    fn pinning_host_path(&self, config: &HostConfig) -> Option<Pin> {
+        first_host_file(config, self.store.snapshot().network.mode() != Mode::Off)
     }
 
     /// The ID of the host that advertises this address, or of the local host if none does.
@@ -340,13 +332,13 @@ impl Router {
             .locate_object::<NetworkResource>(&target, |inventory| id_in(inventory).is_some())
             .await?;
 
-        let description = format!("network {name}");
+        let subject = Pin::Network { name: name.to_owned() };
         let Some(Holder { mut host, object }) = holders.into_iter().next() else {
             // No host has the network yet, which Docker allows until the container starts. Place the
             // container on this host, where the client will create the network.
             let hosts = vec![self.identity.id.clone()];
             let is_soft = false;
-            add_host_restriction(request, LocalResource::Host, description, hosts, is_soft);
+            add_host_restriction(request, LocalResource::Host, subject, hosts, is_soft);
             return Ok(None);
         };
         let Some(mut network) = object else {
@@ -361,7 +353,7 @@ impl Router {
                     .and_then(|status| id_in(&status.inventory));
                 let resource = LocalResource::Network(reported_id.unwrap_or_default());
                 let is_soft = false;
-                add_host_restriction(request, resource, description, vec![host], is_soft);
+                add_host_restriction(request, resource, subject, vec![host], is_soft);
             }
             return Ok(None);
         };
@@ -403,7 +395,7 @@ impl Router {
         {
             host = host_with_volumes;
         }
-        add_host_restriction(request, LocalResource::Network(id), description, vec![host], is_soft);
+        add_host_restriction(request, LocalResource::Network(id), subject, vec![host], is_soft);
         Ok(empty_duplicate)
     }
 }
@@ -413,12 +405,12 @@ pub(super) fn planned_id(position: usize) -> ContainerId {
     ContainerId::new(&format!("{position:064x}"))
 }
 
-/// Adds to a request that `tie` is on one of `hosts`. `description` names it in messages. With `is_soft`, the scheduler
-/// only prefers those hosts.
+/// Adds to a request that `tie` is on one of `hosts`. `subject` is how the request refers to it. With `is_soft`, the
+/// scheduler only prefers those hosts.
 pub(super) fn add_host_restriction(
     request: &mut Request,
     tie: LocalResource,
-    description: String,
+    subject: Pin,
     hosts: Vec<HostId>,
     is_soft: bool,
 ) {
@@ -427,13 +419,13 @@ pub(super) fn add_host_restriction(
     {
         // Skip duplicates, but keep different references to the same container: each must be rewritten if the
         // new container moves to another host.
-        if matches!(tie, LocalResource::Network(_)) || request.pins.iter().any(|pin| pin.description == description) {
+        if matches!(tie, LocalResource::Network(_)) || request.pins.iter().any(|pin| pin.subject == subject) {
             return;
         }
     }
     request.pins.push(ResourceLocation {
         tie,
-        description,
+        subject,
         hosts,
         is_soft,
     });

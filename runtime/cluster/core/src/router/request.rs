@@ -8,6 +8,7 @@ use berth_wire::cluster::Reserved;
 use berth_wire::docker::{CreateRequest, HostConfig, VolumeKind};
 use berth_wire::keys_labels::KeysLabels;
 use berth_wire::labels::SWARM_EXPRESSION_KINDS;
+use berth_wire::reasons::Pin;
 use serde_json::{Value, json};
 
 use crate::agent::documents::{fixed_host_ports, is_system_file, reserved_resources};
@@ -174,15 +175,15 @@ pub(super) fn host_paths(host: &HostConfig, skips_system_files: bool) -> impl It
 }
 
 /// Describes the first host path or device that a request uses.
-pub(super) fn describe_first_host_path(host: &HostConfig, skips_system_files: bool) -> Option<String> {
+pub(super) fn first_host_file(host: &HostConfig, skips_system_files: bool) -> Option<Pin> {
     let path = host_paths(host, skips_system_files)
         .next()
-        .map(|path| format!("path {path}"));
+        .map(|path| Pin::Path { path: path.to_owned() });
     let mut devices = host.devices.iter().flatten().map(|device| device.path_on_host.as_str());
     path.or_else(|| {
         devices
             .find(|path| !COMMON_DEVICES.contains(path))
-            .map(|path| format!("device {path}"))
+            .map(|path| Pin::Device { path: path.to_owned() })
     })
 }
 
@@ -218,7 +219,7 @@ mod tests {
         ] {
             let options = serde_json::json!({ "DriverConfig": { "Options": { "device": device, "o": flags } } });
             let host = serde_json::from_value(serde_json::json!({ "Mounts": [{ "VolumeOptions": options }] })).unwrap();
-            assert_eq!(describe_first_host_path(&host, true).is_some(), pins, "{device}");
+            assert_eq!(first_host_file(&host, true).is_some(), pins, "{device}");
         }
     }
 
@@ -236,7 +237,7 @@ mod tests {
                 binds: Some(vec![bind.to_owned()]),
                 ..HostConfig::default()
             };
-            assert_eq!(describe_first_host_path(&host, is_on).is_some(), pins, "{bind}");
+            assert_eq!(first_host_file(&host, is_on).is_some(), pins, "{bind}");
         }
     }
 

@@ -296,7 +296,7 @@ mod tests {
         let hosts = [(&pc, "amd64"), (&pi, "arm64")];
         let pin = |hosts: &str, is_soft: bool| ResourceLocation {
             tie: LocalResource::Host,
-            description: String::new(),
+            subject: berth_wire::reasons::Pin::volume("data"),
             hosts: hosts.split_whitespace().map(HostId::new).collect(),
             is_soft,
         };

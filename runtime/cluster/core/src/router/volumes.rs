@@ -17,6 +17,7 @@ use berth_wire::docker::{VolumeKind, VolumeResource};
 use berth_wire::ids::HostId;
 use berth_wire::message;
 use berth_wire::message::{Fragment as _, Remedy};
+use berth_wire::reasons::Pin;
 use berth_wire::verbatim::Verbatim;
 use http::{Method, StatusCode};
 use serde::Deserialize;
@@ -518,13 +519,7 @@ impl Router {
             request.volumes.insert(name.to_owned(), body);
         }
         let resource = LocalResource::Volume(name.to_owned());
-        add_host_restriction(
-            request,
-            resource,
-            format!("volume {name}"),
-            choice.hosts,
-            choice.is_soft,
-        );
+        add_host_restriction(request, resource, Pin::volume(name), choice.hosts, choice.is_soft);
         Ok(choice.warning)
     }
 

@@ -1,7 +1,7 @@
 //! Words the problems of backups, and the errors of the commands that set them up or delete snapshots.
 
-use berth_wire::message::{Message, Remedy};
-use berth_wire::reasons::Unsaved;
+use berth_wire::message::Remedy;
+use berth_wire::reasons::Reason;
 use berth_wire::remedy;
 
 use super::{Offer, or_else, then};
@@ -11,6 +11,9 @@ causes! {
     BackupCause {
         // The setting.
         NotSaving { why: NotSaving } => ("{}. {}: {}", why.state(), why.verb(), remedy::start_backups()),
+        Failing { data: String } => (
+            "not backed up: {data} (failed or overdue). See why: {}", Remedy::new("berth volume snapshots")
+        ) => Reason::BackupsFail,
         BackupsOff => ("backups are off. Switch them on: {}", remedy::start_backups()),
         BackupsOffAfterRestore => ("backups are off. Unless this is a drill, resume them: {}", remedy::start_backups()),
         SettingChanged => ("the backup setting was changed meanwhile: repeat the command"),
@@ -75,13 +78,6 @@ causes! {
         ),
         SnapshotsChanged { volume: String } => ("the snapshots of {volume} have changed meanwhile: repeat the command"),
     }
-}
-
-/// The line about data whose backups fail. Clients parse it, so its text is a template of [`Unsaved`].
-pub(crate) fn failing_backups(data: &str) -> Message {
-    let mut line = Message::from(Unsaved::Failing(data).to_string());
-    line.add_remedies(&[Remedy::new("berth volume snapshots")]);
-    line.with_cause("Failing")
 }
 
 /// Why the cluster takes no snapshots.

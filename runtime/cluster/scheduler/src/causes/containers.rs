@@ -1,24 +1,21 @@
 //! Words why a placed container has moved, waits, stays or is rejected.
 
 use berth_wire::message::Message;
-use berth_wire::reasons::{MoveNote, Stay, Wait};
+use berth_wire::reasons::{Pin, Reason};
 
-use super::{Cause, text_of};
+use super::Cause;
 
 causes! {
     /// What the scheduler has decided about a placed container, which is the subject of most of these texts.
     ContainerCause {
         // Why it is on its host.
         HolderReturned { host_name: String } => ("{host_name} was back before another host had started it"),
-        MovedFromLostHost { host_name: String } => ("{}", moved_from(host_name, "which was lost")),
+        MovedFromLostHost { host_name: String } => ("moved from {host_name}, which was lost"),
         MovedFromRemovedHost => ("moved from a host that was removed"),
-        MovedByRebalance { host_name: String } => ("{}", moved_from(host_name, "to even out the hosts")),
-        MovedByDrain { host_name: String } => ("{}", moved_from(host_name, "which was drained")),
-        MovedWithVolumes { host_name: String } => ("{}", moved_from(host_name, "which was drained with its volumes")),
-        MovedAfterRestore { host_name: String } => ("{}", moved_from(host_name, "to follow its restored volumes")),
-        LeftAnonymousData { paths: String, host_name: String } => (
-            "{}", MoveNote::LeftData(paths, host_name).to_string()
-        ),
+        MovedByRebalance { host_name: String } => ("moved from {host_name}, to even out the hosts"),
+        MovedByDrain { host_name: String } => ("moved from {host_name}, which was drained"),
+        MovedWithVolumes { host_name: String } => ("moved from {host_name}, which was drained with its volumes"),
+        MovedAfterRestore { host_name: String } => ("moved from {host_name}, to follow its restored volumes"),
         Reclaimed => ("its host had it when the store did not"),
         EndedDuringMove => ("its move was aborted: it had ended"),
         MoveAborted { target: String, cause: Cause } => ("its move to {target} was aborted: {}", cause),
@@ -29,9 +26,11 @@ causes! {
         ClusterChanged => ("the cluster has changed"),
 
         // What it waits for.
-        WaitsForLostHost { host_name: String, stay: Cause } => (
-            "{}", Wait::LostHost(host_name, &text_of(stay)).to_string()
-        ),
+        WaitsForLostHost { host_name: String, stay: Cause } => ("waits for host {host_name}: {}", stay) =>
+            Reason::LostHost {
+                host: host_name.clone(),
+                lacks_restart_policy: stay.to_message().reason() == Some(&Reason::NoRestartPolicy),
+            },
         WaitsAfterMassLoss { host_name: String } => (
             "waits a minute for host {host_name}: most hosts have vanished at once"
         ),
@@ -41,23 +40,21 @@ causes! {
         WaitsForFittingHost { rejection: Cause } => ("waits: {}", rejection),
         WaitsForCommonHost { rejection: Cause } => ("waits to be on one host with its group: {}", rejection),
         WaitsForMovingContainers => ("waits for containers that it belongs to, which move"),
-        WaitsForImage { host_name: String } => ("{}", Wait::Image(host_name).to_string()),
+        WaitsForImage { host_name: String } => ("waits for {host_name} to fetch its image") =>
+            Reason::Image { host: host_name.clone() },
         WaitsForVolume { volume: String } => ("waits for its volume {volume}"),
         WaitsForStart { host_name: String } => ("waits: {host_name} is starting it"),
-        WaitsForRetry { host_name: String, error: Message } => (
-            "{}", error.clone().with_text(Wait::CreateRetry(host_name, error.text()).to_string())
-        ),
+        WaitsForRetry { host_name: String, error: Message } => ("waits: {host_name} tries again: {}", error) =>
+            Reason::Retry,
 
         // Why it stays on its host. `member` names the container of a group that has several.
-        /// `pin` is as its host has stored it.
-        Pinned { pin: String, member: Option<String> } => (
-            "{pin}{}", member.as_ref().map(|name| format!(" of {name}"))
-        ),
+        Pinned { pin: Pin, member: Option<String> } => ("{}{}", pin, member.as_ref().map(|name| format!(" of {name}"))),
         ClientWaits { member: Option<String> } => ("a client waits for {} (--rm)", member.as_deref().unwrap_or("it")),
-        NoRestartPolicy => ("{}", Stay::NoRestartPolicy.to_string()),
-        NotRunning => ("{}", Stay::NotRunning.to_string()),
-        StartedAfterDrain => ("{}", Stay::StartedAfterDrain.to_string()),
-        HostWasSilent => ("{}", Stay::HostWasSilent.to_string()),
+        NoRestartPolicy => ("no restart policy") => Reason::NoRestartPolicy,
+        NotRunning => ("it does not run") => Reason::NotRunning,
+        StartedAfterDrain => ("it was started after the drain; repeat berth drain to move it") =>
+            Reason::StartedAfterDrain,
+        HostWasSilent => ("its host was silent; repeat berth drain to move it") => Reason::HostWasSilent,
         ReplicaHasProblem { replica: String, problem: Cause, host_name: String } => (
             "its replica {replica} {} on {host_name}", problem
         ),
@@ -85,8 +82,4 @@ causes! {
         WouldWait { waits: String } => ("it {waits}"),
         PinnedByConstraint { rule: String } => ("constraint:{rule}"),
     }
-}
-
-fn moved_from(host_name: &str, why: &str) -> String {
-    MoveNote::Origin(host_name, why).to_string()
 }

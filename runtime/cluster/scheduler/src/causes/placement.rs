@@ -1,6 +1,6 @@
 //! Words why a task or container cannot be placed.
 
-use berth_wire::reasons::Stay;
+use berth_wire::reasons::Reason;
 use berth_wire::remedy;
 
 use super::{Cause, Offer, or_else};
@@ -9,7 +9,7 @@ causes! {
     /// Why a task or container has no host.
     PlacementCause {
         /// `reasons` has an entry for each requirement that has excluded hosts.
-        NoHostFits { reasons: Vec<String> } => ("{}", Stay::NoHostFits(&reasons.join("; ")).to_string()),
+        NoHostFits { reasons: Vec<String> } => ("no host fits: {}", reasons.join("; ")) => Reason::NoHostFits,
         HostSilent { host_name: String, offer: Option<Offer> } => (
             "start {host_name} again, or repair its links: its tasks may still run and take writes{}. If {host_name} \
              cannot return to the cluster: {}",

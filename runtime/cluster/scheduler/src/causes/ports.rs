@@ -2,13 +2,12 @@
 
 use berth_wire::https::HTTPS_LABEL;
 use berth_wire::ids::ServiceId;
-use berth_wire::reasons::ApiError;
 
 causes! {
     /// Why a service cannot have a port or an HTTPS route.
     PortCause {
         PortOfService { port: u16, service_name: String, id: ServiceId, usage: PortUsage } => (
-            "{}", ApiError::PortOfService(&port.to_string(), service_name, id.as_str(), usage.as_str()).to_string()
+            "port '{port}' is already in use by service '{service_name}' ({id}) as {}", usage.as_str()
         ),
         PortOfContainer { port: u16, container: String } => (
             "port '{port}' is already in use by container '{container}'"
@@ -30,7 +29,7 @@ causes! {
             "{HTTPS_LABEL}: port {port} is published by service {service_name}"
         ),
         RouteOfService { route: String, service_name: String } => (
-            "{}", ApiError::RouteOfService(route, service_name).to_string()
+            "{HTTPS_LABEL}: {route} is already routed to service {service_name}"
         ),
         TooManyRoutes { max_names: usize, max_routes: usize } => (
             "{HTTPS_LABEL}: a cluster has at most {max_names} names and {max_routes} routes"

@@ -4,6 +4,8 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::path::Path;
 
+use berth_wire::reasons::Pin;
+
 /// Maximum number of hosts or ports listed by name in a reason; the rest are only counted.
 const MAX_LISTED_NAMES: usize = 8;
 const NANO_CPUS_PER_CPU: u64 = 1_000_000_000;
@@ -44,9 +46,9 @@ pub(crate) enum Requirement<'a> {
         udp_ports: &'a BTreeSet<u16>,
     },
     ReachesRelatedContainers,
-    /// The host has a network, container or volume that the request names. The request describes it.
+    /// The host has a network, container or volume that the request names.
     LocalResource {
-        description: &'a str,
+        subject: &'a Pin,
     },
     /// The host has these paths of a Compose project, each of which is given with a host that has it. `common_host` has
     /// them all.
@@ -137,7 +139,10 @@ impl fmt::Display for Requirement<'_> {
             Self::ReachedByOtherHosts => f.write_str("reached by the other hosts"),
             Self::ReachesOverlay { network, udp_ports } => write_overlay(f, network, udp_ports),
             Self::ReachesRelatedContainers => f.write_str("reaches the related containers"),
-            Self::LocalResource { description } => f.write_str(description),
+            Self::LocalResource { subject } if subject.is_host_file() => {
+                write!(f, "{subject} of the host that was asked")
+            }
+            Self::LocalResource { subject } => write!(f, "{subject}"),
             Self::SharedHostPaths { locations, common_host } => write_host_paths(f, locations, common_host),
             Self::HasProjectPaths => f.write_str("has the project's host paths"),
             Self::ReceivedRequest => f.write_str("received the request for its port"),

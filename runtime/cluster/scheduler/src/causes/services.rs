@@ -1,7 +1,6 @@
 //! Words the errors and warnings about services and projects.
 
 use berth_wire::message::Message;
-use berth_wire::reasons::ApiError;
 use berth_wire::remedy;
 
 use super::{Offer, or_else};
@@ -43,7 +42,7 @@ causes! {
         ),
         ServiceNameTaken { name: String } => ("name conflicts with an existing object: service {name} already exists"),
         AliasOfService { alias: String, service_name: String } => (
-            "{}", ApiError::AliasOfService(alias, service_name).to_string()
+            "the container name {alias} is already in use by service '{service_name}'"
         ),
         AliasOfContainer { alias: String } => ("the container name {alias} is already in use by a container"),
         /// Clients match on Docker's message, and then retry.

@@ -4,7 +4,7 @@ use std::fmt;
 
 use berth_wire::causes::exit_suffix;
 use berth_wire::message::Message;
-use berth_wire::reasons::{DeployFailure, Wait};
+use berth_wire::reasons::Reason;
 
 use super::Cause;
 
@@ -17,7 +17,9 @@ causes! {
         /// Each of the `exclusions` is a filter with the hosts that it has excluded.
         NoSuitableNode { exclusions: Vec<String> } => ("no suitable node ({})", exclusions.join("; ")),
         AwaitsHost { host_name: String } => ("waits for host {host_name}"),
-        AwaitsHolder { host_name: String, volume: String } => ("{}", Wait::LostVolume(host_name, volume).to_string()),
+        AwaitsHolder { host_name: String, volume: String } => (
+            "waits for host {host_name}, which has its volume {volume}"
+        ) => Reason::LostVolume { host: host_name.clone(), volume: volume.clone() },
         AwaitsMove { volume: String, target: String } => ("waits for its volume {volume}, which moves to {target}"),
         AwaitsRestore { volume: String, target: String } => (
             "waits for its volume {volume}, which is being restored on {target}"
@@ -30,7 +32,9 @@ causes! {
         NonZeroExit { exit_code: i64, is_out_of_memory: bool } => (
             "task: non-zero exit ({exit_code}){}", exit_suffix(*exit_code, *is_out_of_memory)
         ),
-        TaskFailed { short_task_id: String, error: Message } => ("{}", quote_failure(short_task_id, error)),
+        TaskFailed { short_task_id: String, error: Message } => ("task {short_task_id} failed: {}", error) =>
+            Reason::TaskFailed { task: short_task_id.clone() },
+        TimedOut { limit: String } => ("timed out after {limit}") => Reason::TimedOut,
 
         // What needs a host that is about to leave the cluster.
         MoveNeedsHost { volume: String, source: String, target: String } => (
@@ -110,11 +114,4 @@ fn constraint_list(constraints: &[(String, Option<BindTie>)]) -> String {
         ExplainedConstraint { constraint, tie }.to_string()
     });
     Vec::from_iter(explained).join("; ")
-}
-
-/// The stored format of a task's failure, with the remedies of its error.
-fn quote_failure(short_task_id: &str, error: &Message) -> Message {
-    error
-        .clone()
-        .with_text(DeployFailure::Task(short_task_id, error.text()).to_string())
 }

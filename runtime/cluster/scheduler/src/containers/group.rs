@@ -52,23 +52,17 @@ impl<'a> GroupMember<'a> {
     }
 
     /// The reason why the container is pinned to its host, if any.
-    fn pin_reason(&self) -> Option<&'a str> {
-        self.observed
-            .requirements
-            .bound
-            .as_deref()
-            .or(self.pin_besides_volumes())
+    fn pin_reason(&self) -> Option<&'a Pin> {
+        self.observed.requirements.bound.as_ref().or(self.pin_besides_volumes())
     }
 
     /// The reason why the container cannot leave its host even with its volumes, if any.
-    fn pin_besides_volumes(&self) -> Option<&'a str> {
-        let requirements = &self.observed.requirements;
-        let never = (self.request.reschedule == ReschedulePolicy::Never).then_some("reschedule:no");
-        requirements
-            .bound
-            .as_deref()
-            .filter(|_| requirements.bound_volume().is_none())
-            .or(never)
+    fn pin_besides_volumes(&self) -> Option<&'a Pin> {
+        static NEVER: Pin = Pin::NeverRescheduled;
+
+        let never = (self.request.reschedule == ReschedulePolicy::Never).then_some(&NEVER);
+        let bound = self.observed.requirements.bound.as_ref();
+        bound.filter(|pin| pin.volume_name().is_none()).or(never)
     }
 }
 
@@ -141,18 +135,18 @@ impl<'a> ColocationGroup<'a> {
             let pin = member.pin_besides_volumes()?;
             let request = member.request;
             let is_requested =
-                request.requirements.bound.as_deref() == Some(pin) || request.reschedule == ReschedulePolicy::Never;
-            let is_pinned_by_container = matches!(Pin::parse(pin), Some(Pin::Container(_)));
+                request.requirements.bound.as_ref() == Some(pin) || request.reschedule == ReschedulePolicy::Never;
+            let is_pinned_by_container = matches!(pin, Pin::Container { .. } | Pin::LocalContainer { .. });
             (is_requested || !is_pinned_by_container).then_some(pin)
         };
         self.describe_pin(lasting_pin).or_else(|| self.auto_remove_reason())
     }
 
     /// The first pin that `pin_of` finds among the members.
-    fn describe_pin(&self, pin_of: impl Fn(&GroupMember<'a>) -> Option<&'a str>) -> Option<Cause> {
+    fn describe_pin(&self, pin_of: impl Fn(&GroupMember<'a>) -> Option<&'a Pin>) -> Option<Cause> {
         let (member, pin) = self.members.iter().find_map(|member| Some((member, pin_of(member)?)))?;
         Some(Cause::from(ContainerCause::Pinned {
-            pin: pin.to_owned(),
+            pin: pin.clone(),
             member: self.name_among_several(member),
         }))
     }

@@ -407,7 +407,7 @@ impl Agent<'_> {
             generation: instance.generation,
         };
         let plan = Plan {
-            reasons: vec![text_of(ContainerCause::Reclaimed)],
+            notes: vec![text_of(ContainerCause::Reclaimed)].into(),
             ..Plan::default()
         };
         writes

@@ -8,7 +8,7 @@ use berth_wire::cluster::{DiskSpace, HostDocument, HostSettings, HostStatus, Res
 use berth_wire::docker::container_files::STORED_FIELD;
 use berth_wire::ids::{ContainerId, HostId, ShortContainerId, empty_as_none};
 use berth_wire::message::{Fragment, Message, Remedy};
-use berth_wire::reasons::Pin;
+use berth_wire::reasons::{Explanation, Pin, PlacementNotes};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -119,8 +119,9 @@ pub struct Image {
 pub struct Requirements {
     /// Memory, CPUs and explicitly requested host ports.
     pub reserved: Reserved,
-    /// A host-local resource that pins the container to its host, such as `volume data`.
-    pub bound: Option<String>,
+    /// What pins the container to its host.
+    #[serde(flatten, with = "berth_upgrade::cluster::reasons::bound")]
+    pub bound: Option<Pin>,
     /// Networks and containers that must be on the same host as this container.
     pub ties: BTreeSet<LocalResource>,
     /// The IDs of the container's overlays, whose other members its host must reach.
@@ -148,9 +149,9 @@ pub enum LocalResource {
 pub struct ResourceLocation {
     /// The volume, network or other host-local resource that the new container needs.
     pub tie: LocalResource,
-    /// A human-readable description of the host-local resource, such as a volume or network.
-    #[serde(rename = "words")]
-    pub description: String,
+    /// The same resource, as the request refers to it.
+    #[serde(flatten, with = "berth_upgrade::cluster::reasons::needed")]
+    pub subject: Pin,
     /// The hosts that had this volume, network or other resource at request time; empty for a volume that
     /// does not exist yet.
     pub hosts: Vec<HostId>,
@@ -186,8 +187,9 @@ pub struct Placement {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Plan {
-    /// Why this host was selected over the others.
-    pub reasons: Vec<String>,
+    /// How the container has come to this host.
+    #[serde(flatten, with = "berth_upgrade::cluster::reasons::placement_notes")]
+    pub notes: PlacementNotes,
     /// The container's previous host; `None` before its first move.
     #[serde(with = "empty_as_none")]
     pub from: Option<HostId>,
@@ -207,9 +209,11 @@ pub struct Plan {
     /// Hosts that failed to create the container, with their error messages.
     pub failed: BTreeMap<HostId, String>,
     /// Why the container is pending.
-    pub waits: String,
+    #[serde(flatten, with = "berth_upgrade::cluster::reasons::waits")]
+    pub waits: Explanation,
     /// Why the container remains on a host that it was asked to leave.
-    pub stays: String,
+    #[serde(flatten, with = "berth_upgrade::cluster::reasons::stays")]
+    pub stays: Explanation,
     /// During a drain or rebalance move: the ids of all containers that move together.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub handover: Vec<ContainerId>,
@@ -220,7 +224,7 @@ pub struct Plan {
     /// The ID of the volume move that the container's last handover belonged to; otherwise empty.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub volume_move: String,
-    /// The commands that `reasons`, `waits` and `stays` advise.
+    /// The commands that `notes`, `waits` and `stays` advise.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub remedies: Vec<Remedy>,
 }
@@ -497,23 +501,24 @@ pub struct SchedulerIdentity {
 impl Plan {
     /// Sets `waits`, and keeps `remedies` in step. An empty message clears it.
     pub(crate) fn set_waits(&mut self, waits: &Message) {
-        if self.waits != waits.text() {
-            waits.text().clone_into(&mut self.waits);
+        if !self.waits.is_of(waits) {
+            self.waits = waits.into();
             self.update_remedies(waits.remedies());
         }
     }
 
     /// Likewise for `stays`.
     pub(crate) fn set_stays(&mut self, stays: &Message) {
-        if self.stays != stays.text() {
-            stays.text().clone_into(&mut self.stays);
+        if !self.stays.is_of(stays) {
+            self.stays = stays.into();
             self.update_remedies(stays.remedies());
         }
     }
 
     /// Keeps those of the present and `added` remedies that the plan's texts still advise.
     pub(super) fn update_remedies(&mut self, added: &[Remedy]) {
-        let mut texts = Message::join(self.reasons.iter().chain([&self.waits, &self.stays]), "\n");
+        let texts = self.notes.reasons.iter().chain([&self.waits.text, &self.stays.text]);
+        let mut texts = Message::join(texts, "\n");
         texts.add_remedies(&self.remedies);
         texts.add_remedies(added);
         self.remedies = texts.remedies().to_vec();
@@ -582,10 +587,7 @@ impl Requirements {
     /// The volume that `bound` names. A host reports a volume there only if nothing else pins the container.
     #[must_use]
     pub fn bound_volume(&self) -> Option<&str> {
-        let Pin::Volume(name) = Pin::parse(self.bound.as_deref()?)? else {
-            return None;
-        };
-        Some(name)
+        self.bound.as_ref()?.volume_name()
     }
 }
 

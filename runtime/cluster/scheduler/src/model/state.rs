@@ -283,7 +283,7 @@ impl Container {
     pub(crate) fn aborted_plan(&self, reason: impl Into<Cause>) -> Plan {
         let reason = Message::from(reason.into());
         let mut plan = Plan {
-            reasons: vec![reason.text().to_owned()],
+            notes: vec![reason.text().to_owned()].into(),
             from: None,
             handover: Vec::new(),
             aborted_generation: Some(self.last_generation()),
@@ -540,7 +540,7 @@ impl State {
         }
 
         let plan = container.plan.as_ref().filter(|plan| !plan.waits.is_empty())?;
-        Some(Message::received(&plan.waits, &plan.remedies))
+        Some(plan.waits.message(&plan.remedies))
     }
 
     /// Why a container that should run does not. Unlike [`Self::wait_reason`], it lasts through each attempt of a

@@ -5,7 +5,6 @@ use std::collections::BTreeSet;
 use berth_wire::ids::HostId;
 use berth_wire::network::NetworkReport;
 use berth_wire::problems::{ProblemKind, Severity, Subject, SubjectKind};
-use berth_wire::reasons::NetworkProblem;
 
 use super::findings::Findings;
 use super::{MemberFault, Observations, OwnHost, Standing, containers, cut_off, hosts, memory_kills};
@@ -117,10 +116,8 @@ fn report_member_fault(own: &OwnHost, fault: MemberFault, findings: &mut Finding
 fn examine_network(state: &State, report: &NetworkReport, findings: &mut Findings) {
     let mut faults = Vec::new();
     let mut faulty_hosts = BTreeSet::new();
-    for text in &report.problems {
-        let host = NetworkProblem::parse(text).and_then(|problem| match problem {
-            NetworkProblem::OfHost(name, _) | NetworkProblem::NotChecked(name, _) => hosts::id_of(state, name),
-        });
+    for (fault, text) in report.explained_faults() {
+        let host = fault.host().and_then(|name| hosts::id_of(state, name));
         if host.is_none_or(|host| is_established(state, host, findings)) {
             faults.push(text.clone());
             faulty_hosts.extend(host.map(|host| hosts::subject_of(state, host)));

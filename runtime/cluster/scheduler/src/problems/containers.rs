@@ -7,7 +7,7 @@ use berth_wire::docker::ContainerSummary;
 use berth_wire::ids::{ContainerId, HostId};
 use berth_wire::labels::COMPOSE_PROJECT_LABEL;
 use berth_wire::problems::{LogSource, ProblemKind, Severity, Subject, SubjectKind};
-use berth_wire::reasons::Wait;
+use berth_wire::reasons::Reason;
 
 use super::FailingInstance;
 use super::deploys::task_by_prefix;
@@ -215,7 +215,7 @@ pub(super) fn examine_placed(state: &State, id: &ContainerId, findings: &mut Fin
     }
 
     // A move and the first fetch of an image take their time.
-    let fetches_first_image = !has_existed && matches!(Wait::parse(reason.text()), Some(Wait::Image(_)));
+    let fetches_first_image = !has_existed && matches!(reason.reason(), Some(Reason::Image { .. }));
     if !has_failed && (container.is_handing_over() || fetches_first_image) {
         return;
     }

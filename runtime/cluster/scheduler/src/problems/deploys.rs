@@ -3,7 +3,7 @@
 use berth_wire::ids::TaskId;
 use berth_wire::message::Message;
 use berth_wire::problems::{ProblemKind, Severity, Subject, SubjectKind};
-use berth_wire::reasons::DeployFailure;
+use berth_wire::reasons::Reason;
 use berth_wire::releases::ReleaseOutcome;
 
 use super::findings::{Findings, seconds, serious_if};
@@ -138,10 +138,10 @@ fn history_of<'a>(state: &'a State, service: &Service) -> Option<&'a History> {
 
 /// The start of the ID of the first task that a deploy's failure names.
 fn failed_task_id(failure: &Message) -> Option<&str> {
-    DeployFailure::chain(failure.text()).find_map(|link| match link {
-        DeployFailure::Task(id, _) => Some(id),
-        DeployFailure::RolledBack(_) => None,
-    })
+    let Reason::TaskFailed { task } = failure.reason()? else {
+        return None;
+    };
+    Some(task)
 }
 
 fn failed_task<'a>(state: &'a State, failure: &Message) -> Option<TaskRef<'a>> {

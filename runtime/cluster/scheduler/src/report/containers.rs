@@ -6,7 +6,7 @@ use berth_wire::cluster::PlacementRow;
 use berth_wire::ids::{ContainerId, HostId};
 use berth_wire::message;
 use berth_wire::message::{Advised, Fragment, Message};
-use berth_wire::reasons::Failover;
+use berth_wire::reasons::Reason;
 
 use crate::causes::Requirement;
 use crate::containers::group::{ColocationGroup, colocation_groups};
@@ -15,6 +15,39 @@ use crate::containers::networks;
 use crate::model::{Container, ContainerState, State};
 use crate::placement::ResourceLedger;
 use crate::volumes::commands::main_volume;
+
+/// What a container or slot would do if its host were lost now.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Failover {
+    pub(super) description: String,
+    pub(super) moves: bool,
+    /// The volume for whose sake it would wait.
+    pub(super) volume: Option<String>,
+}
+
+impl Failover {
+    pub(super) fn moves(description: impl Into<String>) -> Self {
+        Self {
+            description: description.into(),
+            moves: true,
+            volume: None,
+        }
+    }
+
+    pub(super) fn waits(cause: impl Fragment) -> Self {
+        let cause = cause.to_message();
+        let volume = if let Some(Reason::Volume { name }) = cause.reason() {
+            Some(name.clone())
+        } else {
+            None
+        };
+        Self {
+            description: format!("it waits for that host: {}", cause.text()),
+            moves: false,
+            volume,
+        }
+    }
+}
 
 /// Explains the placement of every container in the cluster.
 #[must_use]
@@ -31,7 +64,7 @@ pub fn explain_placement(state: &State, id: &ContainerId) -> Option<Advised<Plac
 fn explain_selected(state: &State, is_selected: impl Fn(&ContainerId) -> bool) -> Vec<Advised<PlacementRow>> {
     // Colocated containers fail over together, so they share one description.
     let ledger = ResourceLedger::from_state(state);
-    let mut failovers: BTreeMap<&ContainerId, String> = BTreeMap::new();
+    let mut failovers: BTreeMap<&ContainerId, Failover> = BTreeMap::new();
     for group in colocation_groups(state.containers.iter()) {
         if group.members.iter().any(|member| is_selected(member.id)) {
             let description = describe_failover(&ledger, &group);
@@ -47,17 +80,22 @@ fn explain_selected(state: &State, is_selected: impl Fn(&ContainerId) -> bool) -
     rows.collect()
 }
 
-/// Explains where a placed container is and why. `fail_over` says what would happen to it if its host were lost.
+/// Explains where a placed container is and why.
 fn explain_container(
     state: &State,
     id: &ContainerId,
     container: &Container,
-    fail_over: String,
+    failover: Failover,
 ) -> Advised<PlacementRow> {
     let plan = container.clone_plan();
     let mut advice = Advised::from(());
-    let stored_reasons = plan.reasons.iter().map(|text| Message::received(text, &plan.remedies));
+    let stored_reasons = plan
+        .notes
+        .reasons
+        .iter()
+        .map(|text| Message::received(text, &plan.remedies));
     let mut reasons = Vec::from_iter(stored_reasons.map(|reason| advice.record_and_render(reason)));
+    reasons.extend(plan.notes.left_data.iter().map(ToString::to_string));
     reasons.extend(
         restore_offers(state, container)
             .iter()
@@ -67,7 +105,7 @@ fn explain_container(
     let wait_reason = state
         .wait_reason(container)
         .or_else(|| describe_move_progress(state, container));
-    let reason_to_stay = is_plan_current(state, container).then(|| Message::received(&plan.stays, &plan.remedies));
+    let reason_to_stay = is_plan_current(state, container).then(|| plan.stays.message(&plan.remedies));
     let has_move_order = container.order.is_some();
     let row = PlacementRow {
         id: id.to_string(),
@@ -77,10 +115,16 @@ fn explain_container(
             && !has_move_order
             && !is_starting_on_new_host(state, container),
         reasons,
-        fail_over,
+        fail_over: failover.description,
+        fails_over: failover.moves,
+        volume: failover.volume,
+        waits_reason: wait_reason.as_ref().and_then(Message::reason).cloned(),
+        stays_reason: reason_to_stay.as_ref().and_then(Message::reason).cloned(),
         waits: advice.record_and_render(wait_reason),
         stays: advice.record_and_render(reason_to_stay),
         refusal: String::new(),
+        moved_from: plan.from.as_ref().map(|host| state.host_name(host).to_owned()),
+        left_data: plan.notes.left_data.clone(),
     };
     advice.with_document(row)
 }
@@ -150,23 +194,27 @@ fn describe_move_progress(state: &State, container: &Container) -> Option<Messag
 }
 
 /// Says what the group would do if its host were lost now.
-fn describe_failover<'a>(ledger: &ResourceLedger<'a>, group: &ColocationGroup<'a>) -> String {
+fn describe_failover<'a>(ledger: &ResourceLedger<'a>, group: &ColocationGroup<'a>) -> Failover {
     let state = ledger.state;
     if let Some(pin) = group.pin_reason() {
-        return Failover::Waits(pin.to_message().text()).to_string();
+        return Failover::waits(pin);
     }
     // After the store was restored from a backup, its container records may be outdated. `state.restored` has the hosts
     // that may not have corrected theirs yet.
     if group.awaits_restore_confirmation(state) || state.restored.contains_key(group.current_host()) {
-        return "it waits for that host, until the host has confirmed it after the restore, or is removed".to_owned();
+        return Failover {
+            description: "it waits for that host, until the host has confirmed it after the restore, or is removed"
+                .to_owned(),
+            ..Failover::default()
+        };
     }
     if !group.fails_over() {
-        return Failover::Waits("only running containers with a restart policy move").to_string();
+        return Failover::waits("only running containers with a restart policy move");
     }
 
     let mut query = PlacementQuery::for_failover(ledger, group);
     let Some(mut host) = failover_host(ledger, group, &query) else {
-        return Failover::Conditional("when another host fits; none does now").to_string();
+        return Failover::moves("it moves when another host fits; none does now");
     };
 
     // If that host has a different network under a name that the group needs, choose a host that has not.
@@ -179,21 +227,22 @@ fn describe_failover<'a>(ledger: &ResourceLedger<'a>, group: &ColocationGroup<'a
             .push(HostCheck::NoneOf(Requirement::Unexplained, conflicting.collect()));
         let Some(other) = failover_host(ledger, group, &query) else {
             // Every host that fits has a different network of that name, which would have to give way to the group's.
-            let condition = format!("only if another host can replace its own network {network}");
-            return Failover::Conditional(&condition).to_string();
+            return Failover::moves(format!(
+                "it moves only if another host can replace its own network {network}"
+            ));
         };
         host = other;
     }
 
     let name = state.host_name(host);
-    let condition = if !group.has_images_on(state, host) {
-        format!("only if {name} can get its image, which it lacks now")
+    let description = if !group.has_images_on(state, host) {
+        format!("it moves only if {name} can get its image, which it lacks now")
     } else if let Some(network) = networks::network_with_static_address(group) {
-        format!("only to a host where the subnet of network {network} is free; {name} keeps its image ready")
+        format!("it moves only to a host where the subnet of network {network} is free; {name} keeps its image ready")
     } else {
-        return Failover::ToStandby(name).to_string();
+        format!("it moves; {name} keeps its image ready")
     };
-    Failover::Conditional(&condition).to_string()
+    Failover::moves(description)
 }
 
 /// The host that a group of colocated containers would fail over to: its preselected standby host if that

@@ -1,7 +1,7 @@
 //! Explains services to `berth why` and `berth drain`, which follow a slot as they follow a placed container.
 //!
-//! `berth drain` waits for a slot until it is settled elsewhere, has a reason to stay, or "tries again". So each state
-//! that can last for ever must be one of those.
+//! `berth drain` waits for a slot until it is settled elsewhere, has a reason to stay, or waits for a retry. So each
+//! state that can last for ever must be one of those.
 
 use std::collections::BTreeSet;
 
@@ -10,8 +10,9 @@ use berth_wire::cluster::{Availability, PlacementRow};
 use berth_wire::ids::ServiceId;
 use berth_wire::message;
 use berth_wire::message::{Advised, Message};
-use berth_wire::reasons::{Failover, Pin, Stay, Wait};
+use berth_wire::reasons::{Pin, Reason};
 
+use super::containers::Failover;
 use super::docker::error_message;
 use super::schedules::schedule_status;
 use crate::causes::{NetworkCause, ServiceCause};
@@ -166,14 +167,9 @@ fn summarize(row: &Advised<PlacementRow>) -> Message {
     }
 }
 
-/// The message within a template of [`berth_wire::reasons`], which `fill` applies to its text.
-fn in_template(message: &Message, fill: impl FnOnce(&str) -> String) -> Message {
-    message.clone().with_text(fill(message.text()))
-}
-
 /// Why `volume` keeps a task on its drained host; `None` while the drain may still move it.
 fn volume_stay_reason(state: &State, task: &Task, volume: &str) -> Option<Message> {
-    let pinned = || Message::from(Pin::Volume(volume).to_string());
+    let pinned = || Message::from(&Pin::volume(volume));
     let Some(host) = task.data_host().filter(|host| state.drains_volumes(host)) else {
         return Some(pinned());
     };
@@ -220,7 +216,7 @@ enum Delay {
 
 impl Delay {
     fn retry(reason: &Message) -> Self {
-        Self::Waits(in_template(reason, |reason| Wait::MoveRetry(reason).to_string()))
+        Self::Waits(message!("cannot move yet and tries again: {}", reason).with_reason(Reason::Retry))
     }
 }
 
@@ -332,17 +328,23 @@ impl<'a> SlotView<'a> {
             Some(_) => oldest.task.home.as_ref(),
             None => old_host,
         };
+        let failover = match volume {
+            Some(volume) => Failover::waits(Pin::volume(volume)),
+            None if matches!(self.id, SlotId::Global(_)) => Failover::waits("the service is global"),
+            None => Failover::moves("it moves, as a new task, if another host fits"),
+        };
+
         let mut advice = Advised::from(());
         let row = PlacementRow {
             id: format!("{}.{}", self.service.id, self.id),
             name: self.name(),
             host: host_name_or_empty(state, host).to_owned(),
             is_settled: is_serving && !has_move_order && present.next().is_none(),
-            fail_over: match volume {
-                Some(volume) => Failover::Waits(&Pin::Volume(&volume).to_string()).to_string(),
-                None if matches!(self.id, SlotId::Global(_)) => Failover::Waits("the service is global").to_string(),
-                None => Failover::AsNewTask.to_string(),
-            },
+            fail_over: failover.description,
+            fails_over: failover.moves,
+            volume: failover.volume,
+            waits_reason: wait_reason.as_ref().and_then(Message::reason).cloned(),
+            stays_reason: reason_to_stay.as_ref().and_then(Message::reason).cloned(),
             waits: advice.record_and_render(wait_reason),
             stays: advice.record_and_render(reason_to_stay),
             ..PlacementRow::default()
@@ -373,7 +375,7 @@ impl<'a> SlotView<'a> {
         }
         Some(match blocker? {
             MoveBlocker::Lasting(reason) => {
-                Delay::Stays(in_template(reason, |reason| Stay::NoHostFits(reason).to_string()))
+                Delay::Stays(message!("no host fits: {}", reason).with_reason(Reason::NoHostFits))
             }
             MoveBlocker::Retried(reason) => Delay::retry(reason),
         })
@@ -391,9 +393,9 @@ impl<'a> SlotView<'a> {
         if newest.task.host.is_none() {
             return Some(match awaited_move(state, self.service, newest.task) {
                 Some(awaited) => awaited.into(),
-                None => in_template(&newest.task.pending_message(), |reason| {
-                    Wait::PlacementRetry(reason).to_string()
-                }),
+                None => {
+                    message!("is pending and tries again: {}", newest.task.pending_message()).with_reason(Reason::Retry)
+                }
             });
         }
         if has_given_up(self.service, newest) {
@@ -403,7 +405,7 @@ impl<'a> SlotView<'a> {
             return Some(wait_reason(state, newest));
         }
         if let Some(failure) = self.failure(newest) {
-            return Some(in_template(&failure, |error| Wait::TaskRetry(error).to_string()));
+            return Some(message!("failed and tries again: {}", failure).with_reason(Reason::Retry));
         }
 
         let old_host = host_name_or_empty(state, oldest.task.host.as_ref());

@@ -126,6 +126,8 @@ fn summarize(state: &State, service: &Stored<Service>, tasks: &[TaskRef<'_>]) ->
         state: assessment.health,
         is_down: assessment.lacks_all_replicas && !is_starting,
         is_stopped: service.is_stopped,
+        is_rolled_back: problem.is_some() && !service.is_stopped && !service.rollback_cause.is_empty(),
+        message_reason: problem.as_ref().and_then(Message::reason).cloned(),
         message: advice.record_and_render(problem),
         first_attempt_deadline_ms: is_in_first_attempt(state, service).then_some(settings.deadline_ms),
         first_crashes: first_crashes.collect(),

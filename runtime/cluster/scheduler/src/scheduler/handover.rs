@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use berth_wire::ids::HostId;
 use berth_wire::maps::CollectMap as _;
 use berth_wire::message::Fragment as _;
-use berth_wire::reasons::{Stay, Wait};
+use berth_wire::reasons::Reason;
 
 use super::moves::{MAX_MOVES_PER_TRANSACTION, PlanNote, Relocation};
 use super::round::SchedulingRound;
@@ -99,18 +99,18 @@ impl<'a> SchedulingRound<'a, '_> {
         let plan = group.first().container.plan.as_ref();
         let recorded_reason = plan
             .filter(|plan| plan.index > since)
-            .and_then(|plan| Stay::parse(&plan.stays));
-        if matches!(recorded_reason, Some(Stay::NotRunning | Stay::StartedAfterDrain)) {
+            .and_then(|plan| plan.value.stays.reason.as_ref());
+        if matches!(recorded_reason, Some(Reason::NotRunning | Reason::StartedAfterDrain)) {
             return Some(ContainerCause::StartedAfterDrain.into());
         }
 
         // Do not move a container that did not fail over while its host was down: recreating it elsewhere
         // would lose its files.
-        let wait = plan.and_then(|plan| Wait::parse(&plan.waits));
+        let wait = plan.and_then(|plan| plan.value.waits.reason.as_ref());
         let was_kept_on_lost_host =
-            matches!(wait, Some(Wait::LostHost(_, why)) if Stay::parse(why) == Some(Stay::NoRestartPolicy));
+            matches!(wait, Some(Reason::LostHost { lacks_restart_policy, .. }) if *lacks_restart_policy);
         let is_kept_on_silent_host = !self.state.is_host_ready(group.current_host()) && !group.fails_over();
-        if recorded_reason == Some(Stay::HostWasSilent) || was_kept_on_lost_host || is_kept_on_silent_host {
+        if recorded_reason == Some(&Reason::HostWasSilent) || was_kept_on_lost_host || is_kept_on_silent_host {
             return Some(ContainerCause::HostWasSilent.into());
         }
 

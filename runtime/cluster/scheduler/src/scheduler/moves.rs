@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use berth_wire::cluster::Availability;
 use berth_wire::ids::HostId;
 use berth_wire::message::{Fragment, Message};
-use berth_wire::reasons::MoveNote;
+use berth_wire::reasons::LeftData;
 
 use super::round::SchedulingRound;
 use super::timers::Timer;
@@ -67,7 +67,7 @@ impl Relocation<'_> {
     /// The part of the plan that all `moved` containers share.
     fn plan(self, moved: &[&GroupMember<'_>], reasons: &[String]) -> Plan {
         let mut plan = Plan {
-            reasons: reasons.to_vec(),
+            notes: reasons.to_vec().into(),
             ..Plan::default()
         };
         match self {
@@ -396,8 +396,7 @@ impl<'a> SchedulingRound<'a, '_> {
             let settings = self.state.settings.get(&member.placement.host);
             let command_index = settings.map_or(0, |settings| settings.index);
             let is_up_to_date = member.container.plan.as_ref().is_some_and(|plan| {
-                let is_same =
-                    plan.standby.as_ref() == standby && plan.waits == waits.text() && plan.stays == stays.text();
+                let is_same = plan.standby.as_ref() == standby && plan.waits.is_of(&waits) && plan.stays.is_of(&stays);
                 is_same && (stays.is_empty() || plan.index >= command_index)
             });
             if is_up_to_date {
@@ -497,8 +496,7 @@ impl<'a> SchedulingRound<'a, '_> {
                     ..group_plan.clone()
                 };
                 if plan.volume_move.is_empty() {
-                    plan.reasons
-                        .extend(describe_abandoned_volumes(state, group, member, host));
+                    plan.notes.left_data = left_data(state, group, member, host);
                 }
                 // If a program turns out to hold one of those ports, the host declines only if another host could be
                 // tried.
@@ -637,20 +635,13 @@ fn must_stay_after_failure(group: &ColocationGroup<'_>) -> bool {
     has_started_member(group) && group.members.iter().any(has_retried)
 }
 
-/// Builds the user-facing message that lists the anonymous volumes that a moved container leaves on its old host.
-fn describe_abandoned_volumes(
-    state: &State,
-    group: &ColocationGroup<'_>,
-    member: &GroupMember<'_>,
-    to: &HostId,
-) -> Option<String> {
-    // If the container's previous move did not complete, its volume data is still on the original host, so
-    // reuse that move's message.
+/// The anonymous volumes that a moved container leaves on its old host.
+fn left_data(state: &State, group: &ColocationGroup<'_>, member: &GroupMember<'_>, to: &HostId) -> Option<LeftData> {
+    // If the container's previous move did not complete, its volume data is still on the original host.
     let container = member.container;
     if container.is_accepted_by_host() && (!container.is_created_on_assigned_host() || group.failed_member().is_some())
     {
-        let mut reasons = container.clone_plan().reasons.into_iter();
-        return reasons.find(|reason| matches!(MoveNote::parse(reason), Some(MoveNote::LeftData(..))));
+        return container.plan.as_ref()?.notes.left_data.clone();
     }
 
     let paths = &member.observed.anonymous_volumes;
@@ -658,8 +649,8 @@ fn describe_abandoned_volumes(
     if paths.is_empty() || holder == to {
         return None;
     }
-    Some(text_of(ContainerCause::LeftAnonymousData {
+    Some(LeftData {
         paths: excerpt(paths.join(", "), MAX_QUOTE_BYTES),
-        host_name: state.host_name(holder).to_owned(),
-    }))
+        host: state.host_name(holder).to_owned(),
+    })
 }

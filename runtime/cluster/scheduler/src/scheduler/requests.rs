@@ -208,7 +208,7 @@ impl<'a> SchedulingRound<'a, '_> {
                 .push(HostCheck::NoneOf(Requirement::NotFailedWith { error }, failed));
             let choice = query.select_host(self.ledger());
             if let Some(host) = choice.host {
-                plan.reasons = choice.reasons;
+                plan.notes = choice.reasons.into();
                 return Some(self.write_placement(pending, host, &plan));
             }
         }
@@ -285,7 +285,7 @@ impl<'a> SchedulingRound<'a, '_> {
         };
 
         let plan = Plan {
-            reasons: choice.reasons,
+            notes: choice.reasons.into(),
             ..Plan::default()
         };
         Some(self.write_placement(pending, host, &plan))
@@ -307,9 +307,7 @@ impl<'a> SchedulingRound<'a, '_> {
 
             // The resource is where its users are now. Without users, it is where it was when the request was made.
             let user_hosts: BTreeSet<&HostId> = resource_users.iter().map(|(_, host)| *host).collect();
-            let requirement = Requirement::LocalResource {
-                description: &pin.description,
-            };
+            let requirement = Requirement::LocalResource { subject: &pin.subject };
             if !user_hosts.is_empty() {
                 query
                     .filters

@@ -129,7 +129,7 @@ impl<'a, 't> SchedulingRound<'a, 't> {
 
     /// Records in a container's plan what it waits for, and writes the plan if that has changed.
     pub(super) fn note_wait(&mut self, id: &ContainerId, container: &Container, waits: &Message) {
-        if container.plan.as_ref().is_none_or(|plan| plan.waits != waits.text()) {
+        if container.plan.as_ref().is_none_or(|plan| !plan.waits.is_of(waits)) {
             let mut plan = container.clone_plan();
             plan.set_waits(waits);
             self.write_plan(id, container, &plan);

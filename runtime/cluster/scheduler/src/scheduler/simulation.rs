@@ -210,9 +210,9 @@ fn stopped_members(
             continue;
         }
 
-        let mut obstacles = BTreeSet::from_iter(group.pin_reason().map(|pin| ObstacleKind::Pin.of(text_of(pin))));
+        let mut obstacles = BTreeSet::from_iter(group.pin_reason().map(|pin| ObstacleKind::Pin.because(&pin)));
         for volume in member.request.named_volumes() {
-            obstacles.insert(ObstacleKind::Pin.of(Pin::Volume(volume).to_string()));
+            obstacles.insert(ObstacleKind::Pin.because(&Pin::volume(volume)));
         }
 
         // What the other hosts lack matters only for a container that would otherwise move.
@@ -221,7 +221,7 @@ fn stopped_members(
         } else if obstacles.is_empty() {
             obstacles = failover_obstacles(after, member.id, lost);
             if obstacles.is_empty() {
-                obstacles.insert(ObstacleKind::Other.of(text_of(ContainerCause::WouldWait { waits: plan.waits })));
+                obstacles.insert(ObstacleKind::Other.of(text_of(ContainerCause::WouldWait { waits: plan.waits.text })));
             }
         }
 

@@ -13,6 +13,7 @@ use std::net::Ipv4Addr;
 use berth_wire::ids::TaskId;
 use berth_wire::maps::CollectMap as _;
 use berth_wire::message::{Message, Remedy};
+use berth_wire::reasons::Explanation;
 use berth_wire::transaction::{Condition, Transaction};
 
 use super::constraints::SlotId;
@@ -276,7 +277,7 @@ impl AssignedTask<'_> {
         self.report(TaskReport {
             state,
             remedies: error.remedies().to_vec(),
-            error: error.into_text(),
+            error: Explanation::from(&error),
             is_host_failure: state == TaskState::Failed && self.local.is_some_and(|local| local.is_host_failure),
             exit_code: self.container().map_or(0, |container| container.exit_code),
             ..TaskReport::default()
@@ -332,10 +333,12 @@ impl AssignedTask<'_> {
         } else {
             TaskState::Starting
         };
+        let error =
+            timeout_error(self.state, self.stored, self.now).unwrap_or_else(|| container.problem.clone().into());
         self.report(TaskReport {
             // A reported state never goes back.
             state: state.max(self.stored.state()),
-            error: timeout_error(self.state, self.stored, self.now).unwrap_or_else(|| container.problem.clone()),
+            error: Explanation::from(&error),
             pid: container.pid,
             addresses: container.addresses.clone(),
             mesh_address: container.mesh_address,
@@ -387,7 +390,7 @@ impl AssignedTask<'_> {
             && !report.error.is_empty()
         {
             let state = TaskState::Failed;
-            let error = Message::received(&report.error, &report.remedies);
+            let error = report.error.message(&report.remedies);
             return Some(Ending { state, error });
         }
 
@@ -521,7 +524,7 @@ impl AssignedTask<'_> {
     /// it at most in its times and remedies (the commands that its texts advise).
     fn report(&self, mut report: TaskReport) -> Option<TaskStep> {
         // The error is cut, since the scheduler repeats it in the service's status, and in a rollback.
-        report.error = excerpt(report.error, MAX_REASON_BYTES);
+        report.error.text = excerpt(report.error.text, MAX_REASON_BYTES);
         let mut remedies = std::mem::take(&mut report.remedies);
         // A command that the cut has removed from the text would only take up space.
         remedies.retain(|remedy| is_advised(&report, remedy));

@@ -6,6 +6,7 @@ mod revisions;
 
 use berth_wire::ids::{HostId, ServiceId};
 use berth_wire::message::Message;
+use berth_wire::reasons::Explanation;
 use berth_wire::releases::ReleaseOutcome;
 use berth_wire::transaction::Transaction;
 
@@ -260,7 +261,7 @@ pub fn roll_back_service(
         // rollback cannot return to it.
         previous: is_manual.then(|| old.current.clone()),
         remedies: failure.remedies().to_vec(),
-        rollback_cause: failure.into_text(),
+        rollback_cause: Explanation::from(&failure),
         ..next_generation(old, Change::Rollback, now)
     };
     let revision = revision_of(state, &service)?;
@@ -391,7 +392,7 @@ fn next_generation(old: &Service, change: Change, now: i64) -> Service {
         generation: old.generation + 1,
         change,
         is_repeat: false,
-        rollback_cause: String::new(),
+        rollback_cause: Explanation::default(),
         remedies: Vec::new(),
         updated: now,
         is_stopped: false,

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use berth_wire::cluster::{Availability, HostDocument, HostSettings, HostStatus, PlacementRow};
 use berth_wire::ids::{ContainerId, HostId};
+use berth_wire::reasons::Pin;
 use berth_wire::transaction::{Transaction, Write};
 use serde::Serialize;
 
@@ -25,7 +26,7 @@ const MAX_CHECKED_KEYS: usize = 100;
 
 pub(super) struct Cluster {
     pub(super) state: State,
-    keys: BTreeMap<String, (String, u64)>,
+    pub(super) keys: BTreeMap<String, (String, u64)>,
     pub(super) scheduler: Scheduler,
     pub(super) now: u64,
     pub(super) locals: BTreeMap<HostId, LocalState>,
@@ -80,7 +81,7 @@ pub(super) fn request_in_network(name: &str, host: &str) -> Request {
         request.requirements.ties.insert(tie.clone());
         request.pins.push(ResourceLocation {
             tie,
-            description: "network net".to_owned(),
+            subject: Pin::Network { name: "net".to_owned() },
             hosts: vec![host_id(host)],
             is_soft: true,
         });

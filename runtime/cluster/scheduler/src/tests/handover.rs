@@ -1,6 +1,7 @@
 //! Tests of moving containers in a drain or rebalance, and of how the scheduler uses hosts' status reports.
 
 use berth_wire::cluster::Availability;
+use berth_wire::reasons::Pin;
 use serde_json::json;
 
 use super::cluster::{Cluster, request_in_network, request_preferring_host, request_with};
@@ -297,11 +298,15 @@ fn container_is_never_reported_movable_while_its_dependency_is_stopped() {
         .insert(LocalResource::Container(container_id("db")));
     cluster.run_container(&web);
     for (run_state, pin_reason, first) in [
-        (RunState::Ended, Some("stopped container db"), "web"),
+        (
+            RunState::Ended,
+            Some(Pin::StoppedContainer { name: "db".to_owned() }),
+            "web",
+        ),
         (RunState::Running, None, "db"),
     ] {
         cluster.container_status_mut("a", "db").run_state = run_state;
-        cluster.container_status_mut("a", "web").requirements.bound = pin_reason.map(str::to_owned);
+        cluster.container_status_mut("a", "web").requirements.bound = pin_reason;
         let written: Vec<_> = cluster.next_steps("a").into_iter().map(|(id, _)| id).collect();
         assert_eq!(written, [Some(container_id(first))]);
         cluster.wait(0);

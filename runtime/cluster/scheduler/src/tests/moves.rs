@@ -1,6 +1,7 @@
 //! Tests of failover, host recovery, drain and rebalance.
 
 use berth_wire::cluster::{Availability, Strategy};
+use berth_wire::reasons::Pin;
 
 use super::cluster::{
     Cluster, GIB, named_request, parse_rule, request_in_network, request_preferring_host, request_with,
@@ -71,7 +72,7 @@ fn unclaimed_failover_is_reverted_when_the_old_host_recovers() {
 fn pinned_container_waits_with_a_reason_and_is_deleted_with_its_host() {
     let mut cluster = Cluster::with_hosts(&["a", "b", "c"]);
     cluster.run_container(&request_with("db", |db| {
-        db.requirements.bound = Some("volume data".to_owned())
+        db.requirements.bound = Some(Pin::volume("data"))
     }));
     assert_eq!(
         pinned_containers_on(&cluster.state, &host_id("a")),
@@ -213,7 +214,7 @@ fn whole_group_moves_even_across_several_transactions() {
 fn one_pinned_member_pins_its_group() {
     let mut cluster = Cluster::with_hosts(&["a", "b", "c"]);
     let mut db = request_in_network("db", "a");
-    db.requirements.bound = Some("volume data".to_owned());
+    db.requirements.bound = Some(Pin::volume("data"));
     cluster.run_container(&request_in_network("web", "a"));
     cluster.run_container(&db);
     assert_eq!(

@@ -1,6 +1,7 @@
 //! Tests of host selection for new containers, and of the reasons given for excluded hosts.
 
 use berth_wire::cluster::{Availability, Strategy};
+use berth_wire::reasons::Pin;
 use serde_json::json;
 
 use super::cluster::{
@@ -171,7 +172,7 @@ fn a_volume_with_data_pins_a_container_to_its_host() {
         request_with(name, |request| {
             request.pins.push(ResourceLocation {
                 tie: LocalResource::Volume("data".to_owned()),
-                description: "volume data".to_owned(),
+                subject: Pin::volume("data"),
                 hosts: vec![host_id("b")],
                 is_soft: false,
             });

@@ -381,13 +381,13 @@ fn pending_create_fails_at_the_deadline_but_keeps_trying() {
     let mut web = Web::create(|spec| spec.settings.constraints.push(constraint));
     web.wait(DEADLINE_MS);
     assert_eq!(
-        web.status().failure,
+        web.status().failure.text,
         "no progress for 600s: no suitable node (node.labels.disk==ssd: not a, b, c)"
     );
     web.cluster.set_host_label("b", "disk", "SSD");
     web.wait(MONITOR_MS);
     assert_eq!(web.hosts(), ["b"; 3]);
-    assert_eq!(web.status().failure, "");
+    assert_eq!(web.status().failure.text, "");
 }
 
 #[test]

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use berth_wire::cluster::Availability;
 use berth_wire::docker::{ContainerSummary, MountPoint};
+use berth_wire::reasons::Pin;
 
 use super::cluster::{Cluster, HOST_LEASE_VALUE, named_request, request_preferring_host};
 use crate::tests::ErrorKind;
@@ -37,7 +38,7 @@ impl Drain {
         if is_anonymous_volume(volumes[0]) {
             status.anonymous_volumes = vec!["/data".to_owned()];
         } else {
-            status.requirements.bound = Some(format!("volume {}", volumes[0]));
+            status.requirements.bound = Some(Pin::volume(volumes[0]));
         }
         self.list_container(id, volumes);
         self.cluster.wait(0);
@@ -311,7 +312,9 @@ fn a_volume_stays_with_a_user_that_cannot_move() {
     drain.list_container("shell", &["data"]);
     drain.assert_stays("container shell of its own socket");
     let mut drain = Drain::with_volume("data");
-    drain.cluster.container_status_mut("a", "db").requirements.bound = Some("path /srv".to_owned());
+    drain.cluster.container_status_mut("a", "db").requirements.bound = Some(Pin::Path {
+        path: "/srv".to_owned(),
+    });
     drain.assert_stays("path /srv");
     let mut drain = Drain::with_volume("data");
     drain.run("long", &["data", "n".repeat(231).as_str()]);
@@ -342,7 +345,7 @@ fn a_moving_volume_gets_no_new_container() {
     let mut request = named_request("late");
     request.pins.push(ResourceLocation {
         tie: LocalResource::Volume("data".to_owned()),
-        description: "volume data".to_owned(),
+        subject: Pin::volume("data"),
         hosts: Vec::new(),
         is_soft: true,
     });

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use berth_scheduler::services::agent::{LocalTask, LocalTasks, Observed, TaskStep};
 use berth_scheduler::services::{Desired, Revision, Task, swarm_id};
 use berth_scheduler::{RunState, State};
-use berth_wire::data::WAITS;
 use berth_wire::ids::{ContainerId, TaskId};
+use berth_wire::reasons::Reason;
 
 use super::requests::Origin;
 use super::volumes::containers::PlacedContainers;
@@ -222,11 +222,11 @@ impl World {
                     && let Some(revision) = self.prepare(host, id)
                 {
                     match self.acquire_volumes(host, id.container()) {
-                        Err(error) if error.starts_with(WAITS) => {
-                            self.hosts[host].engine.task_mut(id).awaited_data = error.into();
+                        Err(error) if error.reason() == Some(&Reason::AwaitsData) => {
+                            self.hosts[host].engine.task_mut(id).awaited_data = error;
                             return;
                         }
-                        Err(error) => return self.fail_task(host, id, error),
+                        Err(error) => return self.fail_task(host, id, error.into_text()),
                         Ok(()) => {}
                     }
                     self.check_start(host, id, &revision);

@@ -7,10 +7,10 @@ use berth_scheduler::State;
 use berth_scheduler::services::agent::{LocalTask, TaskStep};
 use berth_scheduler::services::render::create_body;
 use berth_scheduler::services::{Desired, Revision, Task};
-use berth_wire::data::WAITS;
 use berth_wire::ids::TaskId;
 use berth_wire::message;
 use berth_wire::message::{Fragment, Message, Remedy};
+use berth_wire::reasons::Reason;
 use http::StatusCode;
 use serde_json::Value;
 use tokio::time::{Instant, sleep};
@@ -58,10 +58,8 @@ pub(super) async fn execute(agent: Arc<AgentState>, network: Arc<NetworkAgent>, 
 
     let is_start = matches!(step, TaskStep::Start);
     let message = error.to_message();
-    // The engine's error has the text `WAITS` if a volume's data is not usable yet.
-    if is_start && let Some((_, cause)) = message.text().split_once(WAITS) {
-        let reason = format!("{WAITS}{cause}");
-        return wait_for_data(&agent, &id, message.with_text(reason)).await;
+    if is_start && message.reason() == Some(&Reason::AwaitsData) {
+        return wait_for_data(&agent, &id, message).await;
     }
 
     // `Release` disconnects an exited container from its networks, which the engine refuses while it still cleans up

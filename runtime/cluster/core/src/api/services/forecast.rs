@@ -16,6 +16,7 @@ use berth_wire::forecast::{Forecast, ForecastRequest, MAX_CONTAINERS, PlainDeplo
 use berth_wire::ids::{ContainerId, HostId};
 use berth_wire::message;
 use berth_wire::message::{Advised, Message};
+use berth_wire::reasons::Reason;
 use serde::Deserialize;
 use serde_json::Value;
 use tokio::sync::Semaphore;
@@ -117,6 +118,10 @@ async fn forecast_plain(joined: &JoinedHost, mut state: State, project: String, 
 }
 
 fn forecast_response(mut placement: Advised<Forecast>, unsaved: Vec<Message>) -> ApiResult {
+    let reasons = unsaved
+        .iter()
+        .map(|line| line.reason().cloned().unwrap_or(Reason::Other));
+    let unsaved_reasons = reasons.collect();
     let unsaved = unsaved
         .into_iter()
         .map(|line| placement.record_and_render(line))
@@ -124,6 +129,7 @@ fn forecast_response(mut placement: Advised<Forecast>, unsaved: Vec<Message>) ->
     json_response(&Advised {
         document: ProjectForecast {
             placement: placement.document,
+            unsaved_reasons,
             unsaved,
         },
         remedies: placement.remedies,

@@ -215,7 +215,7 @@ mod tests {
                 } else {
                     Phase::Paused
                 },
-                failure: failure.to_owned(),
+                failure: failure.into(),
                 ..ServiceStatus::default()
             };
             let mut texts = self.write(keys::service(&service.id), &json!(service));
@@ -272,7 +272,7 @@ mod tests {
         );
         assert_eq!(host.deploy(&mut service, Change::Unchanged, ""), NOTHING);
         assert_eq!(host.deploy(&mut service, Change::Update, "secret"), ["update failed"]);
-        service.rollback_cause = "secret".to_owned();
+        service.rollback_cause = "secret".into();
         assert_eq!(
             host.deploy(&mut service, Change::Rollback, ""),
             ["update failed, and is rolled back", "rollback succeeded"]

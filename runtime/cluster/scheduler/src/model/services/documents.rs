@@ -7,6 +7,7 @@ use berth_wire::docker::service::{ContainerSpec, ServiceSpec};
 use berth_wire::ids::{HostId, ServiceId, TaskId, empty_as_none};
 use berth_wire::labels::{COMPOSE_PROJECT_LABEL, COMPOSE_SERVICE_LABEL};
 use berth_wire::message::{Message, Remedy};
+use berth_wire::reasons::Explanation;
 use berth_wire::verbatim::Verbatim;
 use serde::{Deserialize, Serialize};
 
@@ -29,7 +30,8 @@ pub struct Service {
     /// Whether this update only repeats a spec that was not being rolled out, so that a failure has nothing to undo.
     pub is_repeat: bool,
     /// After an automatic rollback, why the update failed; otherwise empty.
-    pub rollback_cause: String,
+    #[serde(flatten, with = "berth_upgrade::cluster::reasons::rollback_cause")]
+    pub rollback_cause: Explanation,
     /// What should run.
     pub current: Deployment,
     /// What a rollback returns to.
@@ -62,7 +64,7 @@ impl Service {
             generation: 0,
             change: Change::default(),
             is_repeat: false,
-            rollback_cause: String::new(),
+            rollback_cause: Explanation::default(),
             current: Deployment::default(),
             previous: None,
             created: 0,
@@ -268,7 +270,8 @@ pub struct ServiceStatus {
     /// Whether a slot counts as deployed because its one-off task has succeeded; for a job, whether its run is over.
     pub has_finished_tasks: bool,
     /// Why the deploy has failed; otherwise empty.
-    pub failure: String,
+    #[serde(flatten, with = "berth_upgrade::cluster::reasons::failure")]
+    pub failure: Explanation,
     /// When the deploy was completed.
     pub completed: i64,
     /// The iteration of a schedule's last run: the Unix minute in which it began, or the next unused number. The next
@@ -299,13 +302,13 @@ impl ServiceStatus {
     /// Why the deploy has failed, with the commands that help; otherwise empty.
     #[must_use]
     pub fn failure_message(&self) -> Message {
-        Message::received(&self.failure, &self.remedies)
+        self.failure.message(&self.remedies)
     }
 
     /// An empty message clears the failure.
-    pub(crate) fn set_failure(&mut self, failure: Message) {
+    pub(crate) fn set_failure(&mut self, failure: &Message) {
         self.remedies = failure.remedies().to_vec();
-        self.failure = failure.into_text();
+        self.failure = failure.into();
     }
 }
 
@@ -500,7 +503,8 @@ pub struct TaskReport {
     /// The state.
     pub state: TaskState,
     /// Why the task has failed. If it has not ended yet, its host is stopping it.
-    pub error: String,
+    #[serde(flatten, with = "berth_upgrade::cluster::reasons::error")]
+    pub error: Explanation,
     /// Why its host does not start it yet.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub awaited_data: String,

@@ -77,7 +77,7 @@ impl<'a> TaskRef<'a> {
     /// Why the task has failed; otherwise empty.
     #[must_use]
     pub fn error(self) -> &'a str {
-        self.report.map_or("", |report| report.value.error.as_str())
+        self.report.map_or("", |report| report.value.error.text.as_str())
     }
 
     /// Whether the task has ever been healthy.

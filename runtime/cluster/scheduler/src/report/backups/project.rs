@@ -12,7 +12,7 @@ use serde::Deserialize;
 
 use super::excluded::{UNNAMED, written_binds};
 use super::rows;
-use crate::causes::{BackupCause, NotSaving, failing_backups};
+use crate::causes::{BackupCause, NotSaving};
 use crate::model::backups::{BackupMode, Exemption};
 use crate::model::{Request, State};
 use crate::report::forecast::DeployStep;
@@ -168,7 +168,7 @@ fn describe_gap(gap: &Gap, mut items: Vec<String>) -> Message {
     let data = items.join(", ");
     match *gap {
         Gap::NotSaving(why) => BackupCause::Unsaved { data, why }.into(),
-        Gap::Failing => failing_backups(&data),
+        Gap::Failing => BackupCause::Failing { data }.into(),
         Gap::Exempt(reason) => message!("not backed up: {data} ({reason})"),
     }
 }

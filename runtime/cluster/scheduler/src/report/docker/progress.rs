@@ -5,7 +5,6 @@ use berth_wire::cluster::Availability;
 use berth_wire::ids::HostId;
 use berth_wire::message;
 use berth_wire::message::Message;
-use berth_wire::reasons::DeployFailure;
 use serde_json::{Value, json};
 
 use crate::causes::ServiceCause;
@@ -91,12 +90,11 @@ pub(crate) fn failure_message(service: &Service, status: Option<&ServiceStatus>)
         return failure;
     }
 
-    let mut cause = Message::received(&service.rollback_cause, &service.remedies);
+    let mut cause = service.rollback_cause.message(&service.remedies);
     if let Some(failure) = failure {
         cause.push(&message!("; the rollback failed: {}", failure));
     }
-    let text = DeployFailure::RolledBack(cause.text()).to_string();
-    Some(cause.with_text(text))
+    Some(message!("update rolled back: {}", cause))
 }
 
 /// The hosts that are not drained, paused or lost.

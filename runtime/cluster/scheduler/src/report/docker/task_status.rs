@@ -58,7 +58,7 @@ pub(super) fn task_status(state: &State, task: TaskRef<'_>, error: &str) -> Valu
 /// Why the task has failed, with the commands that help; otherwise empty.
 pub(crate) fn error_message(task: TaskRef<'_>) -> Message {
     match task.report {
-        Some(report) => Message::received(&report.error, &report.remedies),
+        Some(report) => report.error.message(&report.remedies),
         None => Message::default(),
     }
 }

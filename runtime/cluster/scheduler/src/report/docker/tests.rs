@@ -37,7 +37,7 @@ pub(crate) fn set_status(state: &mut State, generation: u64, phase: Phase, failu
     let status = ServiceStatus {
         generation,
         phase,
-        failure: failure.to_owned(),
+        failure: failure.into(),
         ..ServiceStatus::default()
     };
     put(state, &keys::status(&ServiceId::new("s1")), &json!(status));
@@ -156,7 +156,7 @@ fn filters_lists() {
 fn only_the_clients_poll_fails_after_a_rollback() {
     let mut state = cluster();
     let mut service = deploy(&mut state, &spec_with("Labels", Value::Null));
-    (service.change, service.rollback_cause) = (Change::Rollback, "crash".to_owned());
+    (service.change, service.rollback_cause) = (Change::Rollback, "crash".into());
     put(&mut state, &keys::service(&ServiceId::new("s1")), &json!(service));
     add_task(&mut state, &task('1', 1, "id-a"), TaskState::Starting);
     assert_eq!(listed(&state, POLL), "1");

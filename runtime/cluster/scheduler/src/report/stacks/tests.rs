@@ -39,7 +39,7 @@ fn a_crash_after_the_deploy_degrades_the_service_until_it_recovers() {
     assert_eq!(health(&state), ["running", ""]);
     let crash = TaskReport {
         state: TaskState::Failed,
-        error: "crash".to_owned(),
+        error: "crash".into(),
         ..TaskReport::default()
     };
     put(&mut state, &keys::report(&first.id), &json!(crash));
@@ -53,7 +53,7 @@ fn a_crash_after_the_deploy_degrades_the_service_until_it_recovers() {
 fn a_deploy_has_failed_once_its_rollback_is_over() {
     let mut state = cluster();
     let mut service = deploy(&mut state, &compose_spec());
-    (service.change, service.rollback_cause) = (Change::Rollback, "crash".to_owned());
+    (service.change, service.rollback_cause) = (Change::Rollback, "crash".into());
     put(&mut state, &keys::service(&service.id), &json!(service));
     for (phase, expected) in [(Phase::Deploying, "deploying"), (Phase::Completed, "failed")] {
         set_status(&mut state, 2, phase, "");

@@ -33,7 +33,7 @@ impl<'a> Rollout<'a> {
         }
         match cron_of(self.service).map(Schedule::parse) {
             Some(Ok(schedule)) => self.follow_schedule(&schedule, slots, timers),
-            Some(Err(error)) => self.status.set_failure(RolloutCause::InvalidSchedule { error }.into()),
+            Some(Err(error)) => self.status.set_failure(&RolloutCause::InvalidSchedule { error }.into()),
             None if self.is_deploying() => self.check_run(slots, timers),
             None => {}
         }
@@ -141,9 +141,9 @@ impl<'a> Rollout<'a> {
             self.complete();
         } else if self.status.failure.is_empty() {
             if !progress.failure.is_empty() {
-                self.status.set_failure(progress.failure);
+                self.status.set_failure(&progress.failure);
             } else if let Some(stall) = self.check_job_deadline(slots, timers) {
-                self.status.set_failure(stall);
+                self.status.set_failure(&stall);
             }
         }
     }

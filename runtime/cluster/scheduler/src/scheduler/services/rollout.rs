@@ -210,7 +210,7 @@ impl<'a> Rollout<'a> {
         }
         if slots.iter().all(|slot| self.has_failed(slot)) {
             // Every slot has failed, but the policy tolerates that. The update goes on, and its status shows the error.
-            self.status.set_failure(last_failure.unwrap_or_default());
+            self.status.set_failure(&last_failure.unwrap_or_default());
         }
         None
     }
@@ -260,7 +260,9 @@ impl<'a> Rollout<'a> {
         };
         let waits = tasks()
             .map(|task| wait_reason(self.state, task))
-            .find(|reason| !reason.is_empty());
+            .find(|reason| !reason.is_empty())
+            // Only a failed task is a reason of a deploy's failure.
+            .map(|wait| wait.with_reason(None));
         let holdup = waits.or_else(|| {
             tasks()
                 .filter(|task| self.is_from_current_deploy(task.task))
@@ -339,7 +341,7 @@ impl<'a> Rollout<'a> {
         if self.is_updating() {
             self.status.phase = Phase::Paused;
         }
-        self.status.set_failure(cause);
+        self.status.set_failure(&cause);
         None
     }
 
@@ -374,7 +376,7 @@ impl<'a> Rollout<'a> {
     pub(super) fn complete(&mut self) {
         self.status.phase = Phase::Completed;
         self.status.is_proven = true;
-        self.status.set_failure(Message::default());
+        self.status.set_failure(&Message::default());
         self.status.completed = self.wall_clock;
     }
 

@@ -2,8 +2,10 @@
 //! nothing.
 
 use berth_wire::ids::HostId;
-use berth_wire::reasons::TaskError;
+use berth_wire::message::Message;
+use berth_wire::reasons::Reason;
 
+use crate::causes::TaskCause;
 use crate::causes::jobs::duration;
 use crate::model::State;
 use crate::services::{TaskRef, TaskState};
@@ -18,14 +20,20 @@ pub fn next_expiry(state: &State, host: &HostId) -> Option<i64> {
 }
 
 /// The error of a running task that has exceeded its limit by `now`.
-pub(crate) fn timeout_error(state: &State, task: TaskRef<'_>, now: i64) -> Option<String> {
+pub(crate) fn timeout_error(state: &State, task: TaskRef<'_>, now: i64) -> Option<Message> {
     let seconds = limit_ms(state, task)?.div_ceil(1_000);
-    (expiry(state, task)? <= now).then(|| TaskError::TimedOut(&duration(seconds)).to_string())
+    (expiry(state, task)? <= now).then(|| {
+        TaskCause::TimedOut {
+            limit: duration(seconds),
+        }
+        .into()
+    })
 }
 
 /// Whether its limit has ended a task, or is ending it.
 pub(crate) fn has_timed_out(task: TaskRef<'_>) -> bool {
-    matches!(TaskError::parse(task.error()), Some(TaskError::TimedOut(_)))
+    task.report
+        .is_some_and(|report| report.error.reason == Some(Reason::TimedOut))
 }
 
 fn limit_ms(state: &State, task: TaskRef<'_>) -> Option<u64> {

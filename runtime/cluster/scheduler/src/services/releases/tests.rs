@@ -116,7 +116,7 @@ impl Shop {
         let status = ServiceStatus {
             generation: service.generation,
             phase,
-            failure: failure.to_owned(),
+            failure: failure.into(),
             ..ServiceStatus::default()
         };
         put(&mut self.0, &keys::status(&service.id), &json!(status));

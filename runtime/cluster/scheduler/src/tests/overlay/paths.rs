@@ -2,6 +2,8 @@
 
 use serde_json::json;
 
+use berth_wire::reasons::Pin;
+
 use crate::tests::cluster::{Cluster, GIB, parse_rule, request_with};
 use crate::tests::host_id;
 use crate::{LocalResource, Request, ResourceLocation};
@@ -50,7 +52,7 @@ fn compose_containers_stay_with_the_host_paths_of_their_project() {
         request.host_paths.insert(path.to_owned());
         request.pins.push(ResourceLocation {
             tie: LocalResource::Host,
-            description: format!("path {path}"),
+            subject: Pin::Path { path: path.to_owned() },
             hosts: vec![host_id("a")],
             is_soft: rule.is_some(),
         });

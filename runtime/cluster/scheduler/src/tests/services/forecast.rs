@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use berth_wire::forecast::{Forecast, ObstacleKind, ServiceForecast};
 use berth_wire::labels::{COMPOSE_PROJECT_LABEL, COMPOSE_SERVICE_LABEL};
+use berth_wire::reasons::Pin;
 
 use super::*;
 use crate::HostFaults;
@@ -304,7 +305,7 @@ fn plain_containers_stop_as_forecast() {
     for name in ["db", "free", "once"] {
         let mut request = crate::tests::cluster::request_preferring_host(name, "a");
         request.create = labels(name);
-        request.requirements.bound = (name == "db").then(|| "volume data".to_owned());
+        request.requirements.bound = (name == "db").then(|| Pin::volume("data"));
         shop.0.cluster.run_container(&request);
     }
     shop.0.cluster.container_status_mut("a", "once").restarts = false;

@@ -101,7 +101,7 @@ fn job_fails_when_a_slot_gives_up() {
 fn deadline_spares_only_a_first_attempt() {
     let mut web = job(Some(1), 1, None);
     web.wait(DEADLINE_MS);
-    assert_eq!(web.status().failure, "");
+    assert_eq!(web.status().failure.text, "");
     web.exit(1, "v1", 3);
     web.wait(DEADLINE_MS);
     assert!(web.status().failure.starts_with("no progress for 600s: task "));

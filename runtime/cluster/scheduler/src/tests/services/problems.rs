@@ -7,6 +7,7 @@ mod tracking;
 use berth_wire::ids::ShortContainerId;
 use berth_wire::labels::{COMPOSE_PROJECT_LABEL, COMPOSE_SERVICE_LABEL, STACK_LABEL};
 use berth_wire::problems::{Problem, ProblemKind, ProblemList, Severity};
+use berth_wire::reasons::Pin;
 use berth_wire::releases::{Beginning, Ending};
 
 use super::*;
@@ -348,7 +349,7 @@ fn crash_loop_of_one_replica_is_a_warning_and_outlasts_a_first_deploys_deadline(
         single(spec);
     });
     web.crash(1, &[2; 6]);
-    assert_ne!(web.status().failure, "");
+    assert_ne!(web.status().failure.text, "");
     assert_eq!(web.kinds(), [(ProblemKind::CrashLoop, Severity::Serious)]);
 }
 
@@ -462,7 +463,7 @@ fn lost_host_is_one_problem_that_is_serious_while_a_service_is_down() {
 fn container_that_waits_for_its_lost_host_stands_under_it() {
     let mut web = Web::create(|spec| spec.settings.replicas = Some(0));
     let host = web.cluster.run_container(&request_with("db", |request| {
-        request.requirements.bound = Some("volume data".to_owned())
+        request.requirements.bound = Some(Pin::volume("data"))
     }));
     web.cluster.lose_hosts(&[&host]);
     assert_eq!(web.only_problem().cause, "is lost; down with it: db");

@@ -1,6 +1,7 @@
 //! What a new cluster makes of an old one's snapshot.
 
 use berth_wire::cluster::HostDocument;
+use berth_wire::reasons::Pin;
 use berth_wire::recovery::RecoveryReport;
 use berth_wire::transaction::Transaction;
 
@@ -286,7 +287,9 @@ fn a_later_namesake_replaces_only_a_volume_without_a_snapshot() {
 fn a_container_that_is_tied_to_its_host_is_named_before_the_loss() {
     let mut web = Web::create(|_| {});
     let mut request = request_with("clock", |_| {});
-    request.requirements.bound = Some("bind mount /srv/zone".to_owned());
+    request.requirements.bound = Some(Pin::Other {
+        description: "bind mount /srv/zone".to_owned(),
+    });
     web.cluster.run_container(&request);
     let state = &web.cluster.state;
     let report = with_excluded(backup_report(state, 0, true), state);

@@ -2,6 +2,7 @@
 
 mod advice;
 
+use berth_wire::reasons::Pin;
 use berth_wire::restores::{RestoreOrder, RestorePlan};
 use berth_wire::transaction::Transaction;
 use serde_json::json;
@@ -258,7 +259,7 @@ fn a_container_waits_for_a_target_that_is_lost_before_it_is_created_there() {
     site.create("b", "data", "b");
     site.save("b", "data", "b", None);
     let mut request = crate::tests::cluster::request_preferring_host("db", "b");
-    request.requirements.bound = Some("volume data".to_owned());
+    request.requirements.bound = Some(Pin::volume("data"));
     assert_eq!(site.web.cluster.run_container(&request), "b");
     site.web.cluster.stalled.insert("a");
     site.start(&named(Some("a")));
@@ -278,7 +279,7 @@ fn a_recovery_returns_neither_to_a_superseded_copy_nor_to_its_host() {
     site.create("b", "data", "b");
     site.save("b", "data", "b", None);
     let mut request = crate::tests::cluster::request_preferring_host("db", "b");
-    request.requirements.bound = Some("volume data".to_owned());
+    request.requirements.bound = Some(Pin::volume("data"));
     site.web.cluster.run_container(&request);
     site.web.cluster.lose_hosts(&["b"]);
     site.web.cluster.stalled.insert("c");

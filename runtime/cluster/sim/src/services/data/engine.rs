@@ -7,6 +7,7 @@ use berth_scheduler::volumes::orders::{check_creation, check_replacement};
 use berth_scheduler::volumes::original_name;
 use berth_wire::data::{Cause, Evidence, Standing, is_bind};
 use berth_wire::ids::{ContainerId, CopyId};
+use berth_wire::message::Message;
 
 use crate::services::Workload;
 use crate::services::engine::Engine;
@@ -80,7 +81,7 @@ impl World {
     }
 
     /// The engine's `prepare_mounts`.
-    pub(in crate::services) fn prepare_mounts(&mut self, host: usize, id: &ContainerId) -> Result<(), String> {
+    pub(in crate::services) fn prepare_mounts(&mut self, host: usize, id: &ContainerId) -> Result<(), Message> {
         let sources = Vec::from_iter(self.hosts[host].engine.disk.mounts[id].values().cloned());
         for source in &sources {
             if let Some(cause) = self.evidence(host, Some(id), source).and_then(Evidence::check) {
@@ -88,17 +89,17 @@ impl World {
                     "waits for data",
                     format_args!("h{host} {id:.8} {}", cause.describe(source)),
                 );
-                return Err(cause.explain(source).into_text());
+                return Err(cause.explain(source));
             }
         }
         for source in &sources {
             let engine = &self.hosts[host].engine;
             if !is_bind(source) && !engine.disk.volumes.contains_key(source) && engine.tasks.contains_key(id.as_str()) {
-                return Err(format!("volume {source} has vanished from this host"));
+                return Err(format!("volume {source} has vanished from this host").into());
             }
             self.create_source(host, source, false)?;
             if self.hosts[host].engine.disk.volumes[source].mark.is_some() {
-                return Err(format!("volume {source} is moving"));
+                return Err(format!("volume {source} is moving").into());
             }
         }
         for source in &sources {

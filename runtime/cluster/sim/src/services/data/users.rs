@@ -20,6 +20,7 @@ use berth_wire::data::{Standing, is_bind};
 use berth_wire::ids::{ContainerId, HostId, ServiceId};
 use berth_wire::labels::{COMPOSE_PROJECT_LABEL, COMPOSE_SERVICE_LABEL};
 use berth_wire::message::Message;
+use berth_wire::reasons::Pin;
 use berth_wire::transaction::Transaction;
 use serde_json::{Value, json};
 
@@ -284,10 +285,10 @@ impl World {
                 ..plain_request(service)
             };
             request.image.id = IMAGE_ID.to_owned();
-            request.requirements.bound = Some(format!("volume {}", PLAIN.source));
+            request.requirements.bound = Some(Pin::volume(PLAIN.source));
             request.pins.push(ResourceLocation {
                 tie: LocalResource::Volume(PLAIN.source.to_owned()),
-                description: format!("volume {}", PLAIN.source),
+                subject: Pin::volume(PLAIN.source),
                 hosts: hosts.clone(),
                 is_soft: false,
             });

@@ -6,6 +6,7 @@ use berth_scheduler::services::constraints::task_volumes;
 use berth_scheduler::volumes::{MovePhase, VolumeMove, old_copy_name, original_name};
 use berth_scheduler::{Container, ContainerState, RunState, State};
 use berth_wire::ids::{ContainerId, CopyId};
+use berth_wire::message::Message;
 
 use super::disk::{Mounts, Volume};
 use crate::invariants::{CheckResult, check_invariant};
@@ -95,7 +96,7 @@ impl World {
     }
 
     /// The engine's check before each start. If that passes, invariant 12 must hold.
-    pub(in crate::services) fn acquire_volumes(&mut self, host: usize, id: &ContainerId) -> Result<(), String> {
+    pub(in crate::services) fn acquire_volumes(&mut self, host: usize, id: &ContainerId) -> Result<(), Message> {
         if self.workload == Workload::Data {
             return self.prepare_mounts(host, id);
         }

@@ -9,6 +9,7 @@ use berth_scheduler::{
     may_run_on_host,
 };
 use berth_wire::ids::ContainerId;
+use berth_wire::message::Message;
 
 use super::disk::{Mounts, long_id};
 use crate::services::Workload;
@@ -83,11 +84,7 @@ impl PlacedContainers {
 }
 
 fn named_mounts(request: &Request) -> Mounts {
-    let name = request
-        .requirements
-        .bound
-        .as_ref()
-        .and_then(|bound| bound.strip_prefix("volume "));
+    let name = request.requirements.bound_volume();
     name.map(|name| ("/data".to_owned(), name.to_owned()))
         .into_iter()
         .collect()
@@ -258,7 +255,7 @@ impl World {
             .placed
             .run_state(id)
             .ok_or("no such container")?;
-        self.acquire_volumes(host, id)?;
+        self.acquire_volumes(host, id).map_err(Message::into_text)?;
         self.hosts[host].engine.placed.set_run_state(id, RunState::Running);
         Ok(())
     }

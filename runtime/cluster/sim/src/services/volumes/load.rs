@@ -8,6 +8,7 @@ use berth_scheduler::volumes::{MovePhase, VolumeMove};
 use berth_scheduler::{LocalResource, Request, ResourceLocation, force_remove_container, submit_create_request};
 use berth_wire::cluster::Availability;
 use berth_wire::ids::{ContainerId, HostId};
+use berth_wire::reasons::Pin;
 use serde_json::{Value, json};
 
 use super::checks::Expectation;
@@ -187,10 +188,10 @@ impl World {
             else {
                 return;
             };
-            request.requirements.bound = Some(format!("volume {name}"));
+            request.requirements.bound = Some(Pin::volume(name));
             request.pins.push(ResourceLocation {
                 tie: LocalResource::Volume(name.to_owned()),
-                description: format!("volume {name}"),
+                subject: Pin::volume(name),
                 hosts: vec![holder.clone()],
                 is_soft: false,
             });

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use berth_plan::Plan;
+use berth_wire::reasons::Reason;
 
 use super::EventLoop;
 use crate::host::memory_kills::read_counter;
@@ -129,8 +130,7 @@ impl EventLoop {
 
         entry.launch_failure = Some(Box::new(failure.clone()));
         entry.lifecycle.restart_state_mut().record_failed_start();
-        let waits_for_data =
-            entry.lifecycle.retries_launch() && failure.message.text().starts_with(berth_wire::data::WAITS);
+        let waits_for_data = entry.lifecycle.retries_launch() && failure.message.reason() == Some(&Reason::AwaitsData);
         let is_blocked = waits_for_data || self.actions.is_past_kill_deadline(id);
         entry.lifecycle.restart_state_mut().set_fenced(is_blocked);
         entry.retained_registration = None;

@@ -5,6 +5,7 @@ use berth_wire::docker::ContainerSummary;
 use berth_wire::ids::ShortContainerId;
 use berth_wire::problems::ProblemKind::*;
 use berth_wire::problems::Severity::{Serious, Warning};
+use berth_wire::reasons::NetworkFault;
 use serde_json::Value;
 
 use super::*;
@@ -333,8 +334,10 @@ fn old_certificate() -> Scene {
 
 fn network_fault() -> Scene {
     let raise = |web: &mut Web| {
-        web.observed().network.document.problems =
-            vec![format!("a: cannot open /{SECRET}"), "b: no response from a".to_owned()];
+        let report = &mut web.observed().network.document;
+        let of_host = |host: &str| NetworkFault::OfHost { host: host.to_owned() };
+        report.add_problem(of_host("a"), format!("a: cannot open /{SECRET}"));
+        report.add_problem(of_host("b"), "b: no response from a".to_owned());
     };
     scene(Warning, raise, forget_observations).quoting()
 }

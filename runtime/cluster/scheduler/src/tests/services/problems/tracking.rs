@@ -125,7 +125,7 @@ fn set_task_state(state: &mut State, slot: u64, task_state: TaskState) {
     };
     let report = TaskReport {
         state: task_state,
-        error: error.to_owned(),
+        error: error.into(),
         ..TaskReport::default()
     };
     let key = service_keys::report(&TaskId::new(&format!("{slot:064}")));
