@@ -8,6 +8,7 @@ use berth_compose::{
 };
 use berth_futures::boxed;
 use berth_sdk::{EngineClient, PullOptions};
+use berth_upgrade::build_digests::EarlierDigest;
 use berth_wire::clock::Timestamp;
 use berth_wire::docker::{ImageInspect, ProgressMessage};
 use berth_wire::labels::COMPOSE_BUILT_FOR_LABEL;
@@ -90,7 +91,7 @@ fn outdated_builds(
 
     let mut outdated = services.to_vec();
     outdated.retain(|service| differs(service, digests));
-    for form in DigestForm::OLDER {
+    for form in EarlierDigest::ALL.map(DigestForm::Earlier) {
         let older = build_digests(project, &build_order(project, outdated.iter().copied()), form)?;
         outdated.retain(|service| differs(service, &older));
     }

@@ -11,6 +11,7 @@ use std::process::Command;
 use anyhow::Context as _;
 use berth_archive::digest::{Writer as DigestWriter, sha256 as digest_of};
 use berth_archive::{linux_mode, without_group_write};
+use berth_upgrade::build_digests::EarlierDigest;
 
 use super::contexts::NamedBuildContexts;
 use super::{ContextSource, is_remote, local_build_context};
@@ -24,25 +25,25 @@ const TAGS: &str = "refs/tags";
 pub(crate) enum DigestForm {
     /// Ignores group write bits and a directory's inherited setgid, and takes only the commit and its tags from `.git`.
     Portable,
-    /// The same without the tags. Older versions label their images with it.
-    WithoutTags,
-    /// Takes all files and modes as they are. Older versions label their images with it.
-    Exact,
-    /// What `Exact` would give in a checkout with umask 002.
-    GroupWritable,
+    /// Another form, in which an existing image's label may describe the same files.
+    Earlier(EarlierDigest),
 }
 
 impl DigestForm {
-    /// The other forms in which an image's label may describe the same files.
-    pub(crate) const OLDER: [Self; 3] = [Self::WithoutTags, Self::Exact, Self::GroupWritable];
-
     fn mode(self, metadata: &fs::Metadata) -> u32 {
-        let mode = linux_mode(metadata.mode());
+        let actual = linux_mode(metadata.mode());
+        let inherited = if metadata.is_dir() { 0o2000 } else { 0 };
+        let portable = without_group_write(actual) & !inherited;
         match self {
-            Self::Exact => mode,
-            Self::GroupWritable => mode | ((mode & 0o200) >> 3),
-            Self::Portable | Self::WithoutTags if metadata.is_dir() => without_group_write(mode) & !0o2000,
-            Self::Portable | Self::WithoutTags => without_group_write(mode),
+            Self::Portable => portable,
+            Self::Earlier(form) => form.mode(actual, portable),
+        }
+    }
+
+    fn skips_files_of_git(self) -> bool {
+        match self {
+            Self::Portable => true,
+            Self::Earlier(form) => form.takes_only_commit(),
         }
     }
 }
@@ -104,12 +105,12 @@ fn directory_digest(
             continue;
         }
 
-        if matches!(form, DigestForm::Portable | DigestForm::WithoutTags) && entry.file_name() == ".git" {
+        if form.skips_files_of_git() && entry.file_name() == ".git" {
             // With a negated pattern, an ignored directory is excluded file by file.
             relative.extend(b"/HEAD");
             if let Some(commit) = checked_out_commit(&path).filter(|_| !excluded.contains(&relative)) {
                 listing.extend(format!(".git\0{commit}\n").into_bytes());
-                // An empty list counts too, or the image would pass for an older one once the commit has a tag.
+                // An empty list counts too, or the image would match a form without tags once the commit has a tag.
                 if form == DigestForm::Portable {
                     listing.extend(format!(".git\0tags {}\n", tags_of(&path, &commit).join(" ")).into_bytes());
                 }
@@ -256,10 +257,16 @@ mod tests {
             digest_of_checkout("chmod -R g+w .; chmod g+s src", DigestForm::Portable),
             portable
         );
-        assert_eq!(digest_of_checkout("", DigestForm::Exact), portable);
-        let older = digest_of_checkout("chmod -R g+w .", DigestForm::Exact);
+        assert_eq!(
+            digest_of_checkout("", DigestForm::Earlier(EarlierDigest::Exact)),
+            portable
+        );
+        let older = digest_of_checkout("chmod -R g+w .", DigestForm::Earlier(EarlierDigest::Exact));
         assert_ne!(older, portable);
-        assert_eq!(digest_of_checkout("", DigestForm::GroupWritable), older);
+        assert_eq!(
+            digest_of_checkout("", DigestForm::Earlier(EarlierDigest::GroupWritable)),
+            older
+        );
     }
 
     #[test]
@@ -289,8 +296,11 @@ mod tests {
             let init = "mkdir -p .git/refs/tags; cd .git; echo abc > HEAD";
             digest_of_checkout(&format!("{init}; {script}"), form)
         };
-        let older = digest("echo abc > refs/tags/v1", DigestForm::WithoutTags);
-        assert_eq!(digest("true", DigestForm::WithoutTags), older);
+        let older = digest(
+            "echo abc > refs/tags/v1",
+            DigestForm::Earlier(EarlierDigest::WithoutTags),
+        );
+        assert_eq!(digest("true", DigestForm::Earlier(EarlierDigest::WithoutTags)), older);
         assert_ne!(digest("true", DigestForm::Portable), older);
     }
 
