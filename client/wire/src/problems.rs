@@ -29,6 +29,8 @@ pub enum ProblemKind {
     NoQuorum,
     /// The store has reached its quota or memory budget.
     StoreFull,
+    /// A document of the cluster cannot be parsed, so nothing that depends on it changes or heals.
+    UnreadableDocument,
     /// A member is unreachable or unhealthy, although its host is not lost.
     MemberFailing,
     /// A host does not renew its lease.
@@ -188,6 +190,7 @@ impl ProblemKind {
             Self::BackupWarning => Self::BackupFailing,
             Self::NoQuorum
             | Self::StoreFull
+            | Self::UnreadableDocument
             | Self::MemberFailing
             | Self::HostLost
             | Self::HostBehind

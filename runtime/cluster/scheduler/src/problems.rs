@@ -44,6 +44,7 @@ pub fn list(state: &State, observations: &Observations, now: i64) -> ProblemList
 enum Part {
     /// What only this host observes. It is the only part without a current state.
     Observed,
+    Unreadable,
     Alerts,
     Backups,
     Routes,
@@ -65,6 +66,7 @@ impl Part {
 
         let mut parts = vec![
             Self::Observed,
+            Self::Unreadable,
             Self::Alerts,
             Self::Backups,
             Self::Routes,
@@ -83,6 +85,7 @@ impl Part {
         let mut findings = Findings::at(now);
         match self {
             Self::Observed => cluster::examine_observed(state, observations, &mut findings),
+            Self::Unreadable => cluster::examine_unreadable(state, &mut findings),
             Self::Alerts => cluster::examine_alerts(state, &mut findings),
             Self::Backups => backups::examine(state, &mut findings),
             Self::Routes => routes::examine(state, &observations.certificates, &mut findings),

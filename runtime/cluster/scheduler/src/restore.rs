@@ -10,7 +10,7 @@ use berth_wire::transaction::Write;
 
 use crate::causes::{BackupCause, RecoveryCause};
 use crate::model::alerts::{self, Channel, Notice, ProblemRecord};
-use crate::model::{State, StoredHostSettings, TransactionBuilder, backups, keys};
+use crate::model::{Scope, State, StoredHostSettings, TransactionBuilder, backups, keys};
 use crate::network::correct_restored_claims;
 use crate::services::jobs::cron_of;
 use crate::services::{self, Phase, Service, ServiceStatus};
@@ -78,6 +78,9 @@ fn cancel_drains_and_transfers(state: &State, writes: &mut TransactionBuilder) {
 /// Drops pending creations and move orders, and returns a container to its old host unless the new one has accepted it.
 fn cancel_container_operations(state: &State, writes: &mut TransactionBuilder) {
     for (id, container) in &state.containers {
+        if state.is_held(Scope::Container(id)) {
+            continue;
+        }
         // It did not exist yet at backup time. A host that has created it since will re-add it to the store.
         if container.reported_status().is_none() {
             writes.delete_container(id);

@@ -136,7 +136,10 @@ impl Scheduler {
     /// The transaction that makes this scheduler the active one, unless another has been faster.
     fn campaign(&self, state: &State) -> Transaction {
         let mut writes = TransactionBuilder::default();
-        writes.if_key_unchanged(keys::active_scheduler(), state.scheduler.as_ref());
+        match state.unreadable_at(&keys::active_scheduler()) {
+            Some(unreadable) => writes.if_key_unchanged(keys::active_scheduler(), Some(unreadable)),
+            None => writes.if_key_unchanged(keys::active_scheduler(), state.scheduler.as_ref()),
+        };
         writes.set(keys::active_scheduler(), &self.role).build()
     }
 

@@ -20,7 +20,7 @@ causes! {
     }
 }
 
-pub(super) fn list_documents() -> Remedy {
+fn list_documents() -> Remedy {
     Remedy::new("berth cluster repair")
 }
 

@@ -115,6 +115,10 @@ causes! {
             }
         ),
         StoreFull => ("the store has reached its quota or memory budget: delete keys and compact"),
+        Unreadable { name: String, error: String, others: usize } => (
+            "document {name} is unreadable ({error}){}, so what depends on that neither changes nor heals",
+            if *others == 0 { String::new() } else { format!(", like {others} more") }
+        ),
         MemberSilent { is_voter: bool } => (
             "its {} does not respond", if *is_voter { "member" } else { "copy of the store" }
         ),
@@ -238,6 +242,7 @@ pub(crate) enum Advice<'a> {
     ListSnapshots,
     StartBackups,
     ShowAlerts,
+    RepairDocument(&'a str),
 }
 
 impl From<Advice<'_>> for Remedy {
@@ -272,6 +277,7 @@ impl From<Advice<'_>> for Remedy {
             Advice::ListRoutes => remedy::list_routes(),
             Advice::ListSnapshots => Remedy::new("berth volume snapshots"),
             Advice::StartBackups => remedy::start_backups(),
+            Advice::RepairDocument(name) => super::documents::show_document(name),
             Advice::ShowAlerts => Remedy::new("berth cluster alerts"),
         }
     }

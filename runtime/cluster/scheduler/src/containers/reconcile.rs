@@ -20,7 +20,8 @@ use berth_wire::transaction::Transaction;
 use crate::causes::{ContainerCause, text_of};
 use crate::model::{
     Agent, Container, ContainerReport, ContainerState, ContainerStatus, Eviction, Health, Image, MAX_EVICTIONS,
-    Placement, PlacementFailure, Plan, Request, RunState, State, Stored, TransactionBuilder, UploadedArchive, keys,
+    Placement, PlacementFailure, Plan, Request, RunState, Scope, State, Stored, TransactionBuilder, UploadedArchive,
+    keys,
 };
 use crate::placement::reserved_resources;
 
@@ -185,6 +186,7 @@ impl Agent<'_> {
         let mut steps: Vec<(Option<ContainerId>, ReconcileStep)> = self
             .relevant_containers(state, local)
             .into_iter()
+            .filter(|id| !state.is_held(Scope::Container(id)))
             .filter_map(|id| Some((Some(id.clone()), self.next_step(state, local, id)?)))
             .collect();
 

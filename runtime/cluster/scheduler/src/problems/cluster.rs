@@ -11,6 +11,9 @@ use super::{MemberFault, Observations, OwnHost, Standing, containers, cut_off, h
 use crate::causes::problems::{Advice, HostProblem};
 use crate::model::State;
 
+/// A wrong conversion can make thousands of documents unreadable. Further ones are only counted.
+const MAX_LISTED_DOCUMENTS: usize = 10;
+
 pub(super) fn cluster_subject() -> Subject {
     Subject::new(SubjectKind::Cluster, "")
 }
@@ -138,6 +141,30 @@ fn examine_network(state: &State, report: &NetworkReport, findings: &mut Finding
         .affects(faulty_hosts)
         .advise([Advice::CheckNetwork]);
     problem.0.details = faults;
+}
+
+/// All unreadable documents are one problem, whose cause names the first.
+pub(super) fn examine_unreadable(state: &State, findings: &mut Findings) {
+    let Some(first) = state.unreadable.values().next() else {
+        return;
+    };
+
+    let cause = HostProblem::Unreadable {
+        name: first.name.clone(),
+        error: first.error.to_string(),
+        others: state.unreadable.len() - 1,
+    };
+    let problem = findings
+        .add(
+            ProblemKind::UnreadableDocument,
+            cluster_subject(),
+            Severity::Serious,
+            cause,
+        )
+        .advise([Advice::RepairDocument(&first.name)]);
+
+    let others = state.unreadable.values().take(MAX_LISTED_DOCUMENTS).skip(1);
+    problem.0.details = others.map(|other| format!("{}: {}", other.name, other.error)).collect();
 }
 
 pub(super) fn examine_alerts(state: &State, findings: &mut Findings) {

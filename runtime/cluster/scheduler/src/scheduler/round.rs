@@ -86,6 +86,12 @@ impl<'a, 't> SchedulingRound<'a, 't> {
 
         let orphans = delete_orphans(self.state, || self.new_transaction());
         self.transactions.extend(orphans);
+        let reports = self.state.delete_unreadable_reports(|| self.new_transaction());
+        self.transactions.extend(reports);
+
+        // The steps above take an unreadable document for absent, or for its last version.
+        self.transactions
+            .retain(|transaction| self.state.check_holds(transaction).is_ok());
         self.transactions.truncate(MAX_TRANSACTIONS);
         self.transactions
     }

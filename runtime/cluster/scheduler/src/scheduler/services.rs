@@ -27,7 +27,7 @@ use super::agenda::{Agenda, Conditions};
 use super::round::SchedulingRound;
 use super::timers::Timer;
 use crate::model::excerpt::MAX_BATCH_BYTES;
-use crate::model::{State, Stored, TransactionBuilder};
+use crate::model::{Scope, State, Stored, TransactionBuilder};
 use crate::services::constraints::SlotId;
 use crate::services::endpoints::reconcile_endpoints;
 use crate::services::order::held_versions;
@@ -84,7 +84,8 @@ impl<'a> SchedulingRound<'a, '_> {
 
         for id in due {
             let mut timers = agenda.start_visit(&id, now);
-            let Some(service) = state.services.all.get(&id) else {
+            let service = state.services.all.get(&id);
+            let Some(service) = service.filter(|_| !state.is_held(Scope::Service(&id))) else {
                 continue;
             };
 

@@ -24,7 +24,7 @@ use super::writers::{may_overlap, written_by};
 use super::{Desired, Port, Revision, Task, TaskRef, TaskReport, TaskState, keys};
 use crate::causes::TaskCause;
 use crate::model::excerpt::{MAX_REASON_BYTES, excerpt};
-use crate::model::{Agent, RunState, State, TransactionBuilder, to_json};
+use crate::model::{Agent, RunState, Scope, State, TransactionBuilder, to_json};
 
 /// How long the agent may take to notice an exit.
 const OBSERVATION_DELAY_NANOS: i64 = 2_000_000_000;
@@ -190,7 +190,13 @@ pub fn plan_steps(state: &State, agent: Agent<'_>, local: &LocalTasks, now: i64)
         Some(_) | None if running_container(local.get(id)).is_some() => None,
         Some(_) | None => Some(TaskStep::Remove),
     };
+    let is_held = |id: &TaskId| {
+        let stored = state.services.tasks.get(id).map(|task| &*task.value);
+        let task = stored.or_else(|| Some(&local.get(id)?.record));
+        task.is_some_and(|task| state.is_held(Scope::Service(&task.service)))
+    };
     ids.into_iter()
+        .filter(|id| !is_held(id))
         .filter_map(|id| Some((id.clone(), next_step(id)?)))
         .collect()
 }
@@ -202,6 +208,9 @@ pub fn plan_steps(state: &State, agent: Agent<'_>, local: &LocalTasks, now: i64)
 pub fn registration_fence(state: &State, record: &Task) -> Option<Condition> {
     if record.is_retired() {
         return None;
+    }
+    if let Some(condition) = state.while_unreadable(&keys::task(&record.id)) {
+        return Some(condition);
     }
 
     let may_run = |task: &Task| task.desired == Desired::Running && task.host == record.host;

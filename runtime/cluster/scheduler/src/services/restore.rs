@@ -18,7 +18,7 @@ use super::ownership::needed_versions;
 use super::secrets::with_same_name;
 use super::stopping::last_change;
 use super::{Change, Desired, Port, Revision, Secret, Service, Task, guard, keys};
-use crate::model::{Agent, RunState, State, Stored, TransactionBuilder};
+use crate::model::{Agent, RunState, Scope, State, Stored, TransactionBuilder};
 
 /// Each task takes two of a transaction's 100 conditions and writes. The others follow in the next one.
 const MAX_TASKS_PER_WRITE: usize = 40;
@@ -81,7 +81,7 @@ pub fn services_to_save(state: &State, host: &HostId, local: &LocalTasks, saved:
     let copies = record.into_iter().flat_map(|record| record.volumes.values());
     let volume_users = copies.flat_map(|copy| copy.users.values()).map(|user| &user.id);
     for id in volume_users.chain(saved.keys()) {
-        if state.services.all.get(id).is_some_and(|service| is_stopped(service)) {
+        if state.services.all.get(id).is_some_and(|service| is_stopped(service)) || state.is_held(Scope::Service(id)) {
             used.entry(id).or_default();
         }
     }
@@ -179,15 +179,20 @@ pub fn write_back(state: &State, agent: Agent<'_>, local: &LocalTasks, saved: &S
         }
     }
 
+    // What is unreadable is not lost.
+    survivors.retain(|id, _| !state.is_held(Scope::Service(id)));
+    let is_allowed = |writes: &TransactionBuilder| state.check_holds(&writes.0).is_ok();
+
     // Services come first, since data and secrets are written back only for those that the store has.
     let needed = || survivors.keys().filter_map(|id| saved.get(*id));
     let mut services = survivors.iter();
-    let mut next = services.find_map(|(id, tasks)| restore_service(state, id, saved.get(*id), tasks));
+    let mut next =
+        services.find_map(|(id, tasks)| restore_service(state, id, saved.get(*id), tasks).filter(is_allowed));
     if next.is_none() {
-        next = needed().find_map(|saved| restore_data(state, saved));
+        next = needed().find_map(|saved| restore_data(state, saved).filter(is_allowed));
     }
     if next.is_none() && is_restored {
-        next = needed().find_map(|saved| restore_secrets(state, saved));
+        next = needed().find_map(|saved| restore_secrets(state, saved).filter(is_allowed));
     }
 
     let mut writes = next?;
@@ -241,11 +246,16 @@ fn restore_service(
         return Some(writes);
     }
 
+    // A revision is lost by itself if an operator has deleted it as unreadable.
+    let live = stored.filter(|stored| !stored.is_removed());
+    let mut lost_revisions = Vec::from_iter(live.into_iter().flat_map(|stored| deployed_revisions(stored)));
+    lost_revisions.retain(|id| !services.revisions.contains_key(*id) && saved_revision(id).is_some());
+
     let has_lasting_effect = match &lost_service {
         // The scheduler would delete a removed service without tasks at once.
         Some(service) => !service.is_removed() || stored.is_some() || !tasks.is_empty(),
         // Tasks are of no use without their service.
-        None => stored.is_some() && !tasks.is_empty(),
+        None => (stored.is_some() && !tasks.is_empty()) || !lost_revisions.is_empty(),
     };
     if !has_lasting_effect {
         return None;
@@ -254,6 +264,7 @@ fn restore_service(
     let mut writes = TransactionBuilder::default();
     let mut revisions: BTreeSet<&str> = lost_service.iter().flat_map(deployed_revisions).collect();
     revisions.extend(tasks.iter().map(|task| task.revision.as_str()));
+    revisions.extend(lost_revisions);
     for id in revisions {
         let stored_revision = services.revisions.get(id);
         set_if_missing(&mut writes, keys::revision(id), stored_revision, saved_revision(id));

@@ -14,7 +14,7 @@ use berth_wire::transaction::Transaction;
 
 use super::{MovePhase, VolumeMove, is_volume_reported};
 use crate::causes::VolumeCause;
-use crate::model::{Agent, Container, State, Stored, keys};
+use crate::model::{Agent, Container, Scope, State, Stored, keys};
 use crate::services::constraints::task_volumes;
 
 /// A durable lock on a volume. The engine starts nothing on a marked volume.
@@ -87,8 +87,8 @@ pub enum MoverStep {
 /// plans again.
 #[must_use]
 pub fn plan_steps(state: &State, agent: Agent<'_>, local: &LocalVolumes) -> Vec<MoverStep> {
-    // Do nothing on an outdated view: a move that is missing from it would pass for aborted.
-    if !agent.sees_own_lease(state) {
+    // Do nothing on an outdated or partial view: a move that is missing from it would pass for aborted.
+    if !agent.sees_own_lease(state) || state.is_held(Scope::Volumes) {
         return Vec::new();
     }
 

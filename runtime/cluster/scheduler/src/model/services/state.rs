@@ -183,7 +183,13 @@ impl ServiceState {
             }
             ("order", "") => insert_or_remove(&mut self.order, id.to_owned(), parse_document(value, index)?),
             ("vacated-routes", "") => self.vacated_routes = parse_document(value, index)?,
-            ("service-guard", "") => self.lock = parse_document(value, index)?,
+            // Only its index counts, so it is never unreadable.
+            ("service-guard", "") => {
+                self.lock = value.map(|_| Stored {
+                    index,
+                    value: Arc::new(true),
+                })
+            }
             ("secrets", "") => insert_or_remove(&mut self.secrets, id.to_owned(), parse_document(value, index)?),
             ("secret-data", "") => {
                 insert_or_remove(&mut self.secret_data, id.to_owned(), parse_document(value, index)?)

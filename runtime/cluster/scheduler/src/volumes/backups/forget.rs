@@ -8,7 +8,7 @@ use berth_wire::ids::CopyId;
 use super::retention::recorded_snapshots;
 use crate::causes::{BackupCause, Cause, RestoreCause};
 use crate::model::backups::{CLUSTER, Snapshot, cluster_copy};
-use crate::model::{CommandError, State};
+use crate::model::{CommandError, Scope, State};
 
 /// A snapshot that an order selects.
 struct Match<'a> {
@@ -26,6 +26,8 @@ pub fn snapshots_to_forget(
     snapshots: &[Snapshot],
     order: &ForgetOrder,
 ) -> Result<Vec<Snapshot>, CommandError> {
+    state.require_readable(Scope::Backups)?;
+
     let matches = find_matches(state, snapshots, order);
     check_matches(state, order, &matches)?;
 

@@ -8,7 +8,7 @@ use berth_wire::transaction::Transaction;
 
 use super::{RestorePhase, StoppedContainer, VolumeRestore, update};
 use crate::causes::RestoreCause;
-use crate::model::{Agent, State, Stored};
+use crate::model::{Agent, Scope, State, Stored};
 use crate::services::constraints::task_volumes;
 use crate::volumes::is_volume_reported;
 
@@ -79,8 +79,8 @@ pub fn is_involved(state: &State, host: &HostId) -> bool {
 /// The host's next steps, each with its restore's ID. The caller runs them in order, then observes and plans again.
 #[must_use]
 pub fn plan_steps(state: &State, agent: Agent<'_>, local: &LocalRestores) -> Vec<(String, RestoreStep)> {
-    // Do nothing on an outdated view: a committed restore that is missing from it would lose its download.
-    if !agent.sees_own_lease(state) {
+    // Do nothing on an outdated or partial view: a committed restore that is missing from it would lose its download.
+    if !agent.sees_own_lease(state) || state.is_held(Scope::Volumes) {
         return Vec::new();
     }
 
