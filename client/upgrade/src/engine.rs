@@ -101,14 +101,20 @@ mod tests {
         let stack = ("com.docker.stack.namespace", "mall");
         let cases = [
             (vec![], None),
-            (vec![project, version, ("com.docker.compose.oneoff", "False")], Some("shop")),
+            (
+                vec![project, version, ("com.docker.compose.oneoff", "False")],
+                Some("shop"),
+            ),
             (vec![project, version], None),
             (vec![stack, ("com.docker.swarm.task.name", "web.1")], Some("mall")),
             (vec![stack, ("com.docker.swarm.task.name", "other.1")], None),
         ];
 
         for (labels, expected) in cases {
-            let labels = labels.iter().map(|&(name, value)| (name.to_owned(), value.to_owned())).collect();
+            let labels = labels
+                .iter()
+                .map(|&(name, value)| (name.to_owned(), value.to_owned()))
+                .collect();
             assert_eq!(labelled_project("web.1", &labels).as_deref(), expected, "{labels:?}");
         }
     }

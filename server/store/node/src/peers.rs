@@ -448,12 +448,7 @@ impl Cluster {
     }
 
     /// Verifies a peer's data directory ID and records its handshake. Blocks on a disk write at first contact.
-    fn register_peer(
-        &self,
-        id: u64,
-        data_dir_id: u64,
-        attributes: MemberAttributes,
-    ) -> Result<(), RejectReason> {
+    fn register_peer(&self, id: u64, data_dir_id: u64, attributes: MemberAttributes) -> Result<(), RejectReason> {
         let verified = if self.is_member(id) {
             self.known_peers.verify_member(id, data_dir_id)
         } else {

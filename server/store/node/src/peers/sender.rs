@@ -227,8 +227,7 @@ async fn handshake(
     }
 
     let cluster = Arc::clone(cluster);
-    let registered =
-        berth_futures::spawn_blocking(move || cluster.register_peer(id, accept.birth, accept.about));
+    let registered = berth_futures::spawn_blocking(move || cluster.register_peer(id, accept.birth, accept.about));
     // Registration runs on the blocking pool because it may write the peer's data directory ID to disk. A
     // join error means that the process is shutting down.
     registered

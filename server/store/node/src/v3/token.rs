@@ -109,7 +109,7 @@ mod tests {
         let signer = |cluster| Signer {
             expiry,
             cluster,
-            secret: Some(TokenKey([1; 32])),
+            secret: TokenKey([1; 32]),
         };
         let token = |name| signer(7).issue(store.auth().user(name).unwrap());
         let (ann, bob, cert) = (token("ann"), token("bob"), token("cert"));
@@ -118,12 +118,12 @@ mod tests {
         assert!(is_valid(&store, &ann, 7));
         assert!(!is_valid(&store, &ann, 8));
         assert!(!is_valid(&store, &format!("{ann}.1"), 7), "the time is signed");
-        let by_hash = Signer {
+        let forger = Signer {
             expiry,
             cluster: 7,
-            secret: None,
+            secret: TokenKey([2; 32]),
         };
-        assert!(!is_valid(&store, &by_hash.issue(store.auth().user("ann").unwrap()), 7));
+        assert!(!is_valid(&store, &forger.issue(store.auth().user("ann").unwrap()), 7));
         assert!(!is_valid(&store, &format!("{}{}", &bob[..4], &ann[4..]), 7));
         assert!(!is_valid(&store, &cert, 7));
         let (name, hash) = ("ann".to_owned(), "$2b$b".to_owned());

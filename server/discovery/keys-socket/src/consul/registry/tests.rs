@@ -177,7 +177,11 @@ fn a_stored_file_opens_and_keeps_its_fields() {
 
 #[test]
 fn a_probe_is_stored_with_its_request() {
-    for (name, value) in [("Method", json!("HEAD")), ("Header", json!({"Host": ["a"]})), ("Body", json!("a"))] {
+    for (name, value) in [
+        ("Method", json!("HEAD")),
+        ("Header", json!({"Host": ["a"]})),
+        ("Body", json!("a")),
+    ] {
         let mut state = two_services();
         let body = json!({"Name": "c", "ServiceID": "b", "HTTP": "http://localhost/", "Interval": "1s", name: value});
         check(&mut state, &body).unwrap();
