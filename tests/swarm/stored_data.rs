@@ -12,19 +12,27 @@ use crate::berth;
 /// Each part takes less than a minute on an idle machine.
 const SCRIPT_TIMEOUT: Duration = Duration::from_secs(540);
 
+/// Each release has a test for these functions of `check.sh`, and for those of its row.
 macro_rules! releases {
-    ($($name:ident, $release:literal: $($part:ident),+;)+) => {
+    ($($name:ident: $release:literal $(, $part:ident)*;)+) => {
         $(mod $name {
-            $(#[test] fn $part() { super::check($release, stringify!($part)); })+
+            parts!($release: open_data_directory, open_standalone_store, restore_plain_backup, restore_encrypted_backup);
+            parts!($release: $($part),*);
         })+
     };
 }
 
+macro_rules! parts {
+    ($release:literal: $($part:ident),*) => {
+        $(#[test] fn $part() { super::check($release, stringify!($part)); })*
+    };
+}
+
 releases! {
-    of_0_1_0, "0.1.0": open_data_directory, restore_plain_backup, restore_encrypted_backup;
-    of_0_2_0, "0.2.0": open_data_directory, restore_plain_backup, restore_encrypted_backup, recover_from_repository;
-    of_0_3_0, "0.3.0": open_data_directory, restore_plain_backup, restore_encrypted_backup, recover_from_repository;
-    of_0_4_0, "0.4.0": open_data_directory, restore_plain_backup, restore_encrypted_backup, recover_from_repository;
+    of_0_1_0: "0.1.0";
+    of_0_2_0: "0.2.0", recover_from_repository;
+    of_0_3_0: "0.3.0", recover_from_repository;
+    of_0_4_0: "0.4.0", recover_from_repository;
 }
 
 fn check(release: &str, part: &str) {

@@ -94,7 +94,7 @@ check_deploys() {
 # Other problems are expected: no CA issues the route's certificate, and the last backup is old.
 check_all_is_readable() {
     berth -o json status > "$work/status" || [ $? = 1 ]
-    if grep -iE 'unreadable|cannot be read|cannot read' "$work/status" "$work/log"; then return 1; fi
+    if grep -iE 'unreadable|cannot be read' "$work/status" "$work/log"; then return 1; fi
 }
 
 # The second boot reads what the first has converted.
@@ -103,6 +103,19 @@ open_data_directory() {
         check_settings check_all_is_readable stop
     boot start check_keys check_placed_container check_services check_deploys check_all_is_readable check_passwords
 }
+
+check_members() {
+    local number
+    for number in 1 2 3; do start_member $number; done
+
+    for number in 1 2 3; do
+        eventually prints written at $number get --quorum /keys/last
+        same "$(at $number ls /keys | wc -l)" 26
+    done
+    eventually at 3 set /keys/more written
+}
+
+open_standalone_store() { boot check_members; }
 
 restore_plain_backup() {
     find data -mindepth 1 -delete

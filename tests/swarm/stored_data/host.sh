@@ -59,6 +59,15 @@ stop() {
     wait "$daemon"
 }
 
+# start_member NUMBER FLAG...: a member of a standalone store, with its data in /srv/members.
+start_member() {
+    berth store --name "m$1" --data-dir "/srv/members/$1" --listen-client "127.0.0.$1:3379" \
+        --listen-peer "127.0.0.$1:3380" --listen-dns '' --snapshot-count 10 "${@:2}" >> "$work/log" 2>&1 &
+}
+
+# at NUMBER ARGUMENT...: the client of such a member.
+at() { berth --endpoints "http://127.0.0.$1:3379" "${@:2}"; }
+
 # since VERSION: whether the data's release is that one or a later one.
 since() { printf '%s\n' "$1" "$release" | sort -CV; }
 

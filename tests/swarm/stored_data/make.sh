@@ -8,6 +8,7 @@
 #   backups/plain.backup        its store, before it became a cluster
 #   backups/encrypted.backup    its store at the end
 #   backups/repository          its volumes and the cluster, since 0.2.0; the key is backups/repository.key
+#   backups/members             a standalone store with only v2 keys, of two founding members and one that joined
 #   backups/shop                the project of its stack
 #
 # The keys and passwords in it protect nothing else. Its certificates may expire, since a host renews its own.
@@ -139,7 +140,19 @@ back_up() {
 # It contains the whole binary, and every engine makes its own.
 remove_builtin_image() { berth rmi berth/hello; }
 
+run_standalone_store() {
+    local founders=m1=http://127.0.0.1:3380,m2=http://127.0.0.2:3380 number
+    mkdir /srv/members
+    for number in 1 2; do start_member $number --initial-cluster $founders; done
+    for number in {1..25}; do eventually at 1 set /keys/$number $number; done
+
+    eventually at 1 member add m3 http://127.0.0.3:3380
+    start_member 3 --initial-cluster $founders,m3=http://127.0.0.3:3380 --initial-cluster-state existing
+    eventually at 3 set /keys/last written
+}
+
 mkdir data backups backups/repository
+boot run_standalone_store
 boot start_with_snapshots import_image write_keys run_plain_containers create_cluster run_services deploy_stack \
     use_later_features update_service back_up remove_builtin_image stop
 tar --sparse --xattrs --xattrs-include='*' --numeric-owner --exclude data/restic/cache \
