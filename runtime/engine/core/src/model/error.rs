@@ -102,7 +102,7 @@ pub enum RecordError {
         /// The underlying error.
         source: io::Error,
     },
-    /// The container database written by an older Berth version cannot be read.
+    /// The records of version 1 cannot be read.
     #[error(
         "the records of containers in {path} are damaged: move that directory away, and the engine starts \
          without them; running containers keep running",
