@@ -2089,7 +2089,25 @@ components:
           description: >-
             Names the rule that has refused, such as `HolderSilent`, if it is one of the scheduler's. Names may be
             added, and a rule may get a more exact one.
+        reason: {$ref: '#/components/schemas/Reason'}
         remedies: {$ref: '#/components/schemas/Remedies'}
+    Reason:
+      type: object
+      description: >-
+        What a text says, for programs. Missing if none acts on that text. Kinds may be added; treat an unknown one as
+        `other`.
+      required: [kind]
+      properties:
+        kind:
+          type: string
+          enum: [volume, no_host_fits, no_restart_policy, not_running, started_after_drain, host_was_silent, lost_host,
+            lost_volume, image, retry, awaits_data, timed_out, task_failed, backups_fail, no_cluster, role_too_low,
+            ordinary_user, other]
+        name: {type: string, description: 'With `volume`, the volume that keeps it on its host.'}
+        host: {type: string, description: 'With `lost_host`, `lost_volume` and `image`, the host that it waits for.'}
+        volume: {type: string, description: 'With `lost_volume`, the volume on that host.'}
+        lacks_restart_policy: {type: boolean, description: 'With `lost_host`, nothing else keeps it there.'}
+        task: {type: string, description: 'With `task_failed`, the start of the task''s ID.'}
     Remedies:
       type: array
       description: >-
@@ -2529,6 +2547,17 @@ components:
         waits: {type: string, description: 'What it waits for, or empty.'}
         stays: {type: string, description: 'Why a requested move does not happen, or empty.'}
         refusal: {type: string, description: 'Why it was rejected, or empty.'}
+        fails_over: {type: boolean, description: 'Another host would run it if its own were lost, if one fits.'}
+        volume: {type: string, description: The volume that keeps it from failing over.}
+        waits_reason: {$ref: '#/components/schemas/Reason'}
+        stays_reason: {$ref: '#/components/schemas/Reason'}
+        moved_from: {type: string, description: The host that a container's last move began on.}
+        left_data:
+          type: object
+          description: The anonymous volumes that this move has left behind.
+          properties:
+            paths: {type: string}
+            host: {type: string}
         remedies: {$ref: '#/components/schemas/Remedies'}
     Move:
       type: object
@@ -2551,6 +2580,7 @@ components:
       properties:
         host_count: {type: integer}
         unsaved: {type: array, items: {type: string}, description: Lines that name the pinned data without a backup.}
+        unsaved_reasons: {type: array, items: {$ref: '#/components/schemas/Reason'}, description: One for each line.}
         remedies: {$ref: '#/components/schemas/Remedies'}
         changes:
           type: array
@@ -2603,6 +2633,7 @@ components:
             type: string
             enum: [volume, constraint, pin, ports, capacity, max-replicas, availability, restart-policy, image, quorum, other]
           subject: {type: string}
+          reason: {$ref: '#/components/schemas/Reason'}
     ReleaseNumber:
       type: object
       required: [number]
@@ -2796,6 +2827,8 @@ components:
         first_crashes: {type: array, items: {type: string}, description: The tasks that began a crash loop.}
         is_stopped: {type: boolean, description: It was stopped on request. Its state is then degraded.}
         message: {type: string, description: 'What is wrong, or empty.'}
+        message_reason: {$ref: '#/components/schemas/Reason'}
+        is_rolled_back: {type: boolean, description: '`message` says why its update was rolled back.'}
         tasks: {type: array, items: {$ref: '#/components/schemas/Task'}, description: 'By slot, oldest first.'}
         remedies: {$ref: '#/components/schemas/Remedies'}
     Schedule:
@@ -2898,6 +2931,15 @@ components:
         range: {type: [string, 'null']}
         hosts: {type: array, items: {$ref: '#/components/schemas/NetworkHost'}}
         problems: {type: array, items: {type: string}}
+        faults:
+          type: array
+          description: What each of the problems is about, in their order.
+          items:
+            type: object
+            required: [kind]
+            properties:
+              kind: {type: string, enum: [host_lost, not_checked, of_host, other]}
+              host: {type: string, description: 'A name, unless the kind is `other`.'}
         remedies: {$ref: '#/components/schemas/Remedies'}
     NetworkHost:
       type: object
