@@ -2,6 +2,7 @@
 
 use std::os::unix::fs::MetadataExt as _;
 use std::process::Command;
+use std::time::{Duration, UNIX_EPOCH};
 
 use base64::Engine as _;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
@@ -160,12 +161,12 @@ fn host_with_an_expired_certificate_gets_a_new_one() {
 /// Builds a host's key and certificate chain in PEM, with a certificate that expired a minute ago.
 fn expired_host_cert_and_key(id: &str, ca_cert: &str, ca_key: &str) -> String {
     use rcgen::{CertificateParams, DnType, ExtendedKeyUsagePurpose, Issuer, KeyPair};
-    let now = time::OffsetDateTime::now_utc();
+    let now = rcgen::date_time_ymd(1970, 1, 1) + UNIX_EPOCH.elapsed().unwrap();
     let mut params = CertificateParams::new(vec!["host.berth.internal".to_owned()]).unwrap();
     params.distinguished_name.push(DnType::CommonName, id);
     params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
-    params.not_before = now - time::Duration::minutes(30);
-    params.not_after = now - time::Duration::minutes(1);
+    params.not_before = now - Duration::from_secs(30 * 60);
+    params.not_after = now - Duration::from_secs(60);
     let issuer = Issuer::from_ca_cert_pem(ca_cert, KeyPair::from_pem(ca_key).unwrap()).unwrap();
     let key = KeyPair::generate().unwrap();
     let signed = params.signed_by(&key, &issuer).unwrap();

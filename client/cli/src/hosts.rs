@@ -18,6 +18,7 @@ use berth_wire::cluster::{Availability, HostDetails, HostRow, JoinRequest, Place
 use berth_wire::message;
 use berth_wire::message::{Advised, Message, Remedy};
 use berth_wire::operations::MembershipNotes;
+use berth_wire::size;
 use serde::Deserialize;
 use tokio::time::timeout;
 
@@ -352,7 +353,6 @@ fn format_host_table(hosts: &[HostDetails]) -> String {
 
     let lines = hosts.iter().map(|HostDetails { row, disk, .. }| {
         let host = &row.host;
-        let size = |bytes: u64| output::format_size(i64::try_from(bytes).unwrap_or(i64::MAX));
         // Show `?` if the host has not reported its metrics yet, as right after joining.
         let reported = |text: String| {
             if row.memory_free == 0 { "?".to_owned() } else { text }
@@ -371,10 +371,14 @@ fn format_host_table(hosts: &[HostDetails]) -> String {
             reported(format!("{}/{}", row.running, row.containers)),
             host.cpus.to_string(),
             reported(format!("{:.2}", row.load)),
-            format!("{} of {}", reported(size(row.memory_free)), size(host.memory)),
+            format!(
+                "{} of {}",
+                reported(size::decimal(row.memory_free)),
+                size::decimal(host.memory)
+            ),
             crate::version::of_host(host),
             disk.map_or("?".to_owned(), |disk| {
-                format!("{} of {}", size(disk.free), size(disk.total))
+                format!("{} of {}", size::decimal(disk.free), size::decimal(disk.total))
             }),
             format_host_labels(row),
         ]

@@ -8,6 +8,7 @@ use berth_sdk::{EngineClient, ListOptions};
 use berth_wire::docker::ContainerSummary;
 use berth_wire::maps::CollectMap as _;
 use berth_wire::message::{Message, printable};
+use berth_wire::size;
 use clap::ValueEnum as _;
 
 use super::causes::{self, parse_health_and_exit_code};
@@ -277,7 +278,7 @@ pub(super) async fn images(global: &GlobalFlags, context: &ProjectContext, args:
             tag.to_owned(),
             platform,
             output::format_id(&image.id, ColumnWidth::Short),
-            output::format_size(image.size),
+            size::decimal(image.size),
         ]);
     }
 

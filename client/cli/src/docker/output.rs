@@ -4,6 +4,7 @@ use berth_wire::clock::at_second;
 use berth_wire::docker::{ContainerSummary, ImageHistoryItem, ImageSummary, PortSummary, SearchResult, SystemInfo};
 use berth_wire::message;
 use berth_wire::message::{Advised, printable};
+use berth_wire::{duration, size};
 use comfy_table::{Table, presets};
 
 use crate::format::Row;
@@ -40,7 +41,7 @@ pub(crate) fn container_table(rows: &[ContainerSummary], width: ColumnWidth, now
             format_id(&row.id, width),
             format_image_name(&row.image, width),
             format!("\"{}\"", shorten(&row.command, SHORT_COMMAND_LEN, width)),
-            format!("{} ago", format_age(now - row.created)),
+            format!("{} ago", duration::like_docker(now - row.created)),
             row.status.clone(),
             format_ports(&row.ports),
             names.join(","),
@@ -94,11 +95,14 @@ pub(crate) fn container_row(row: &ContainerSummary, width: ColumnWidth, now: i64
             format!("\"{}\"", shorten(&row.command, SHORT_COMMAND_LEN, width)),
         ),
         ("CreatedAt", format_timestamp(row.created)),
-        ("RunningFor", format!("{} ago", format_age(now - row.created))),
+        (
+            "RunningFor",
+            format!("{} ago", duration::like_docker(now - row.created)),
+        ),
         ("Ports", format_ports(&row.ports)),
         ("State", row.state.clone()),
         ("Status", row.status.clone()),
-        ("Size", format_size(row.size_rw.unwrap_or_default())),
+        ("Size", size::decimal(row.size_rw.unwrap_or_default())),
         ("Labels", labels.collect::<Vec<_>>().join(",")),
         ("Mounts", mounts.collect::<Vec<_>>().join(",")),
         ("Networks", networks.collect::<Vec<_>>().join(",")),
@@ -171,9 +175,12 @@ pub(crate) fn image_rows(row: &ImageSummary, width: ColumnWidth, now: i64) -> Ve
             ("Repository", name.repository),
             ("Tag", name.tag),
             ("Digest", name.digest),
-            ("CreatedSince", format!("{} ago", format_age(now - row.created))),
+            (
+                "CreatedSince",
+                format!("{} ago", duration::like_docker(now - row.created)),
+            ),
             ("CreatedAt", format_timestamp(row.created)),
-            ("Size", format_size(row.size)),
+            ("Size", size::decimal(row.size)),
         ]
     };
     image_name_rows(row).into_iter().map(fields).collect()
@@ -212,7 +219,7 @@ pub(crate) fn history_table(steps: &[ImageHistoryItem], width: ColumnWidth, now:
     for step in steps {
         let by = single_line(&step.created_by, width, MAX_INSTRUCTION_CHARS);
         let created = if step.created > 0 {
-            format!("{} ago", format_age(now - step.created))
+            format!("{} ago", duration::like_docker(now - step.created))
         } else {
             "N/A".to_owned()
         };
@@ -220,7 +227,7 @@ pub(crate) fn history_table(steps: &[ImageHistoryItem], width: ColumnWidth, now:
             format_id(&step.id, width),
             created,
             by,
-            format_size(step.size),
+            size::decimal(step.size),
             step.comment.clone(),
         ]);
     }
@@ -241,8 +248,8 @@ pub(crate) fn image_table(rows: &[ImageSummary], width: ColumnWidth, digests: bo
                 name.tag,
                 name.digest,
                 format_id(&row.id, width),
-                format!("{} ago", format_age(now - row.created)),
-                format_size(row.size),
+                format!("{} ago", duration::like_docker(now - row.created)),
+                size::decimal(row.size),
             ];
             if !digests {
                 line.remove(2);
@@ -282,7 +289,7 @@ pub(crate) fn format_info(info: &Advised<SystemInfo>) -> String {
         ("Operating system", info.operating_system.clone()),
         ("Architecture", info.architecture.clone()),
         ("CPUs", info.ncpu.to_string()),
-        ("Memory", format_size(info.mem_total)),
+        ("Memory", size::decimal(info.mem_total)),
         ("Data directory", info.docker_root_dir.clone()),
     ];
 
@@ -342,51 +349,6 @@ pub(crate) fn format_ports(ports: &[PortSummary]) -> String {
         .collect();
     texts.sort();
     texts.join(", ")
-}
-
-/// Formats an age in human-readable form.
-pub(crate) fn format_age(seconds: i64) -> String {
-    const MINUTE: i64 = 60;
-    const HOUR: i64 = 60 * MINUTE;
-    const DAY: i64 = 24 * HOUR;
-    let count = |number: i64, unit: &str| format!("{number} {unit}");
-    match seconds {
-        ..1 => "Less than a second".to_owned(),
-        1 => "1 second".to_owned(),
-        2..MINUTE => count(seconds, "seconds"),
-        MINUTE..120 => "About a minute".to_owned(),
-        120..HOUR => count(seconds / MINUTE, "minutes"),
-        HOUR..7200 => "About an hour".to_owned(),
-        7200..172_800 => count(seconds / HOUR, "hours"),
-        172_800..1_209_600 => count(seconds / DAY, "days"),
-        1_209_600..5_184_000 => count(seconds / (7 * DAY), "weeks"),
-        5_184_000..63_072_000 => count(seconds / (30 * DAY), "months"),
-        _ => count(seconds / (365 * DAY), "years"),
-    }
-}
-
-/// Formats a size in powers of 1000 with three significant digits, like docker's client.
-pub(crate) fn format_size(bytes: i64) -> String {
-    const DECIMAL_SIZE_UNITS: [&str; 6] = ["B", "kB", "MB", "GB", "TB", "PB"];
-    let mut unit = 0;
-    let mut divisor: i64 = 1;
-    while bytes / divisor >= 1000 && unit + 1 < DECIMAL_SIZE_UNITS.len() {
-        divisor *= 1000;
-        unit += 1;
-    }
-    let whole = bytes / divisor;
-    let thousandths = i128::from(bytes % divisor) * 1000 / i128::from(divisor);
-    let number = match whole {
-        _ if unit == 0 || whole >= 100 => whole.to_string(),
-        10..100 => format!("{whole}.{}", thousandths / 100),
-        _ => format!("{whole}.{:02}", thousandths / 10),
-    };
-    let number = if number.contains('.') {
-        number.trim_end_matches('0').trim_end_matches('.')
-    } else {
-        &number
-    };
-    format!("{number}{}", DECIMAL_SIZE_UNITS[unit])
 }
 
 /// A table with one line for each row, whatever its cells contain.
@@ -472,35 +434,5 @@ mod tests {
              app          latest   0123456789ab   5 hours ago   1.23MB\n\
              r:5000/app   1        0123456789ab   5 hours ago   1.23MB\n"
         );
-    }
-
-    #[test]
-    fn formats_ages_and_sizes() {
-        for (seconds, expected) in [
-            (-3, "Less than a second"),
-            (1, "1 second"),
-            (59, "59 seconds"),
-            (119, "About a minute"),
-            (120, "2 minutes"),
-            (5000, "About an hour"),
-            (47 * 3600, "47 hours"),
-            (13 * 86_400, "13 days"),
-            (20 * 86_400, "2 weeks"),
-            (100 * 86_400, "3 months"),
-            (800 * 86_400, "2 years"),
-        ] {
-            assert_eq!(format_age(seconds), expected);
-        }
-        for (bytes, expected) in [
-            (0, "0B"),
-            (999, "999B"),
-            (1000, "1kB"),
-            (4_260_000, "4.26MB"),
-            (12_340_000, "12.3MB"),
-            (123_456_789, "123MB"),
-            (8_589_934_592, "8.58GB"),
-        ] {
-            assert_eq!(format_size(bytes), expected);
-        }
     }
 }

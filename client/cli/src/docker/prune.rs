@@ -3,11 +3,11 @@
 mod all_hosts;
 
 use berth_sdk::EngineClient;
+use berth_wire::size;
 use serde_json::json;
 
 use crate::args::{BuilderPruneArgs, GlobalFlags, Output, PruneArgs, SystemPruneArgs};
 use crate::docker::containers::{engine_client, parse_filters};
-use crate::docker::output;
 use crate::exit::{Failure, Outcome};
 use crate::terminal::{confirm_removal, print_line};
 
@@ -81,10 +81,6 @@ async fn remove_unused(client: &EngineClient, args: &PruneArgs, kind: PruneKind)
 
 fn is_node_filter(filter: &str) -> bool {
     filter.starts_with("node=")
-}
-
-fn format_bytes(bytes: u64) -> String {
-    output::format_size(i64::try_from(bytes).unwrap_or(i64::MAX))
 }
 
 impl PruneKind {
@@ -191,7 +187,7 @@ fn show_removed(global: &GlobalFlags, removed: &PruneSummary) -> Outcome {
     for name in &removed.names {
         print_line(name)?;
     }
-    print_line(&format!("Total reclaimed space: {}", format_bytes(removed.bytes)))?;
+    print_line(&format!("Total reclaimed space: {}", size::decimal(removed.bytes)))?;
     Ok(0)
 }
 

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use berth_sdk::{EngineClient, ListOptions};
 use berth_wire::docker::{BlkioEntry, ContainerStats};
+use berth_wire::size;
 
 use crate::args::{GlobalFlags, Output, PauseArgs, StatsArgs, TopArgs, UnpauseArgs};
 use crate::docker::containers::{engine_client, for_each_name};
@@ -132,12 +133,12 @@ fn format_stats_row(stats: &ContainerStats) -> [String; 9] {
     [
         stats.name.trim_start_matches('/').to_owned(),
         cpu_percent(stats),
-        format_bytes(used_memory(stats)),
-        format_bytes(stats.memory_stats.limit),
-        format_bytes(network(|stats| stats.rx_bytes)),
-        format_bytes(network(|stats| stats.tx_bytes)),
-        format_bytes(io('r')),
-        format_bytes(io('w')),
+        size::binary(used_memory(stats)),
+        size::binary(stats.memory_stats.limit),
+        size::binary(network(|stats| stats.rx_bytes)),
+        size::binary(network(|stats| stats.tx_bytes)),
+        size::binary(io('r')),
+        size::binary(io('w')),
         stats.pids_stats.current.to_string(),
     ]
 }
@@ -192,22 +193,6 @@ fn cpu_percent(stats: &ContainerStats) -> String {
     format!("{}.{:02}", share / 100, share % 100)
 }
 
-/// Formats a byte count in binary units with one decimal.
-fn format_bytes(count: u64) -> String {
-    const BINARY_SIZE_UNITS: [&str; 5] = ["B", "KiB", "MiB", "GiB", "TiB"];
-    let mut unit = 0;
-    let mut tenths = u128::from(count) * 10;
-    while tenths >= 10_240 && unit + 1 < BINARY_SIZE_UNITS.len() {
-        tenths /= 1024;
-        unit += 1;
-    }
-    if unit == 0 {
-        format!("{count}{}", BINARY_SIZE_UNITS[unit])
-    } else {
-        format!("{}.{}{}", tenths / 10, tenths % 10, BINARY_SIZE_UNITS[unit])
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -226,9 +211,6 @@ mod tests {
 
     #[test]
     fn formats_bytes_and_cpu_percent() {
-        assert_eq!(format_bytes(1023), "1023B");
-        assert_eq!(format_bytes(64 * 1024 * 1024), "64.0MiB");
-        assert_eq!(format_bytes(1536), "1.5KiB");
         let mut stats = ContainerStats::default();
         assert_eq!(cpu_percent(&stats), "0.00");
         stats.cpu_stats.cpu_usage.total_usage = 500;

@@ -3,6 +3,7 @@
 use berth_sdk::EtcdClient;
 use berth_wire::docker::{DiskUsage, HostDiskUsage};
 use berth_wire::message;
+use berth_wire::size;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
@@ -101,7 +102,7 @@ fn format_totals(usage: &DiskUsage) -> String {
             kind.to_owned(),
             total.to_string(),
             active.to_string(),
-            output::format_size(size.max(0)),
+            size::decimal(size),
         ]
     };
     let used_images = usage.images.iter().filter(|row| row.containers > 0).count();
@@ -135,7 +136,7 @@ fn format_totals(usage: &DiskUsage) -> String {
 fn format_host_usage(hosts: &[HostDiskUsage]) -> String {
     let lines = hosts.iter().map(|host| {
         let sizes = [host.images, host.containers, host.volumes, host.build_cache];
-        let sizes = sizes.map(|size| output::format_size(size.max(0)));
+        let sizes = sizes.map(size::decimal);
         std::iter::once(host.name.clone()).chain(sizes).collect()
     });
     output::format_table(&["HOST", "IMAGES", "CONTAINERS", "VOLUMES", "BUILD CACHE"], lines)

@@ -4,13 +4,13 @@ use std::collections::BTreeSet;
 
 use berth_sdk::EngineClient;
 use berth_wire::clock::{NANOS_PER_SECOND, render_zulu};
+use berth_wire::duration;
 use berth_wire::message;
 use berth_wire::message::{Advised, Remedy};
 use berth_wire::operations::{QuorumOrder, Warnings};
 use berth_wire::recovery::QuorumPlan;
 
 use crate::args::Output;
-use crate::docker::output::format_age;
 use crate::documents;
 use crate::exit::{Failure, Outcome, new_route_failure};
 use crate::remedies;
@@ -89,7 +89,7 @@ fn print_losses(plan: &QuorumPlan) {
         }
     }
 
-    let age = format_age(plan.silent_secs.try_into().unwrap_or(i64::MAX)).to_lowercase();
+    let age = duration::like_docker(plan.silent_secs.try_into().unwrap_or(i64::MAX)).to_lowercase();
     eprint_message(format!(
         "the store loses the latest writes: all since this host last reached a majority, which was {age} ago or, \
          after a restart, earlier"

@@ -2,9 +2,10 @@
 
 use std::time::UNIX_EPOCH;
 
+use berth_wire::duration;
 use berth_wire::https::{HttpsReport, ReasonReport};
 
-use crate::docker::output::{format_age, format_table};
+use crate::docker::output::format_table;
 use crate::terminal::report_line;
 
 /// Further rows are only counted. JSON has them.
@@ -42,7 +43,7 @@ fn row(error: &ReasonReport, now: i64) -> Vec<String> {
         error.route.as_deref().unwrap_or("-").to_owned(),
         error.task.as_deref().unwrap_or("-").to_owned(),
         error.host.clone(),
-        format!("{} ago", format_age(now.saturating_sub(error.last))),
+        format!("{} ago", duration::like_docker(now.saturating_sub(error.last))),
         error.reason.clone(),
     ]
 }

@@ -1,7 +1,9 @@
 //! Gives the scalars of a tree the types and spellings with which Docker Compose prints them.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
+use berth_wire::duration::like_go;
 use serde_json::{Value as Json, json};
 
 use super::{Format, Object};
@@ -10,8 +12,6 @@ use crate::normalize::name_value_list_to_mapping;
 use crate::schema::{Keys, Shape, is_extension, shape_of};
 use crate::service::shell_split;
 use crate::tree::{Map, Node, Value};
-
-const NANOS_PER_SECOND: u64 = 1_000_000_000;
 
 /// A mapping without its empty and default values.
 pub(super) fn mapping(map: &Map, keys: Keys, format: Format) -> Object {
@@ -93,7 +93,7 @@ fn scalar(text: &str, is_plain: bool, shape: Shape) -> Option<Json> {
         Shape::Boolean | Shape::Flag | Shape::OptOut => json!(parse_bool(text)?),
         Shape::Number | Shape::Count => number(text.trim())?,
         Shape::Bytes => json!(parse_byte_size(text).ok()?.to_string()),
-        Shape::Duration | Shape::Delay => json!(go_duration(parse_nanos(text)?.try_into().ok()?)),
+        Shape::Duration | Shape::Delay => json!(like_go(Duration::from_nanos(parse_nanos(text)?.try_into().ok()?))),
         Shape::Microseconds => json!(parse_micros(text)?),
         Shape::FileMode => json!(format!("0{:o}", parse_file_mode(text, is_plain)?)),
         Shape::ModeBits => json!(parse_file_mode(text, is_plain)?),
@@ -143,54 +143,5 @@ fn host_entry(text: &str) -> String {
     match text.split_once(':') {
         Some((name, address)) => format!("{name}={}", address.trim_matches(['[', ']'])),
         None => text.to_owned(),
-    }
-}
-
-/// A duration as Go prints it, such as `1h0m0s`, `1.5s` or `500ms`.
-fn go_duration(nanos: u64) -> String {
-    let mut text = String::new();
-    let (unit, unit_nanos) = match nanos {
-        1..1_000 => ("ns", 1),
-        1_000..1_000_000 => ("µs", 1_000),
-        1_000_000..NANOS_PER_SECOND => ("ms", 1_000_000),
-        _ => ("s", NANOS_PER_SECOND),
-    };
-
-    let minutes = nanos / (60 * NANOS_PER_SECOND);
-    if minutes >= 60 {
-        text += &format!("{}h", minutes / 60);
-    }
-    if minutes > 0 {
-        text += &format!("{}m", minutes % 60);
-    }
-
-    let rest = nanos % (60 * NANOS_PER_SECOND);
-    let digits = unit_nanos.ilog10() as usize;
-    let amount = format!("{}.{:0digits$}", rest / unit_nanos, rest % unit_nanos);
-    format!("{text}{}{unit}", amount.trim_end_matches('0').trim_end_matches('.'))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn durations_are_spelt_as_in_go() {
-        for text in [
-            "0s",
-            "7ns",
-            "1.5µs",
-            "500ms",
-            "1.05s",
-            "10s",
-            "1m30s",
-            "1h0m0s",
-            "26h1m0.001s",
-        ] {
-            assert_eq!(
-                parse_nanos(text).map(i64::unsigned_abs).map(go_duration).as_deref(),
-                Some(text)
-            );
-        }
     }
 }

@@ -7,10 +7,9 @@ use berth_scheduler::volumes::backups::{
 };
 use berth_volumes::pause;
 use berth_volumes::restic::{Access, Backup, BackupKind, Entry, Progress, Restic, ResticError, Source};
+use berth_wire::clock::{Timestamp, at_second};
 use berth_wire::message;
 use berth_wire::message::Remedy;
-use time::OffsetDateTime;
-use time::format_description::well_known::Rfc3339;
 
 use crate::error::ClusterError;
 use crate::identity::machine::now;
@@ -215,12 +214,12 @@ pub(crate) async fn open_access(keys: &SecretKeys, sealed: &str) -> Result<Acces
 }
 
 fn convert(entry: Entry) -> Option<RepositoryEntry> {
-    let parse = |text: &str| OffsetDateTime::parse(text, &Rfc3339).ok();
+    let parse = |text: &str| text.parse::<Timestamp>().ok();
     Some(RepositoryEntry {
         original: entry.original.unwrap_or_else(|| entry.id.clone()),
         id: entry.id,
-        time: parse(&entry.time)?.unix_timestamp(),
-        started: parse(&entry.summary.backup_start).map_or(0, OffsetDateTime::unix_timestamp_nanos),
+        time: parse(&entry.time)?.as_second(),
+        started: parse(&entry.summary.backup_start).map_or(0, Timestamp::as_nanosecond),
         host_name: entry.hostname,
         bytes: entry.summary.total_bytes_processed,
         tags: entry.tags,
@@ -228,7 +227,5 @@ fn convert(entry: Entry) -> Option<RepositoryEntry> {
 }
 
 fn format_time(seconds: i64) -> String {
-    let time = OffsetDateTime::from_unix_timestamp(seconds).unwrap_or(OffsetDateTime::UNIX_EPOCH);
-    let (hour, minute, second) = time.to_hms();
-    format!("{} {hour:02}:{minute:02}:{second:02}", time.date())
+    at_second(seconds).strftime("%F %T").to_string()
 }

@@ -9,6 +9,7 @@ use berth_compose::remedies;
 use berth_compose::stack::StackService;
 use berth_sdk::EngineClient;
 use berth_wire::clock::parse_rfc3339;
+use berth_wire::duration;
 use berth_wire::message;
 use berth_wire::message::{Message, Remedy, printable, shell_word};
 use berth_wire::releases::{Beginning, Ending, ReleaseList, ReleaseNumber, ReleaseOutcome, ReleaseRow};
@@ -21,7 +22,7 @@ use crate::args::{GlobalFlags, Output};
 use crate::compose::calls;
 use crate::compose::state::{ProjectState, percent_encode};
 use crate::docker::containers::now_unix_seconds;
-use crate::docker::output::{format_age, format_table};
+use crate::docker::output::format_table;
 use crate::documents;
 use crate::exit::{Failure, Outcome, error_message};
 use crate::terminal::{eprint_line, print, print_diagnostic, print_line};
@@ -329,7 +330,7 @@ fn cells(project: &str, row: &ReleaseRow, now: i64) -> Vec<String> {
     let rollback = row.restores.map(|target| format!("rollback to {target}"));
     vec![
         row.number.to_string(),
-        format!("{} ago", format_age(age)),
+        format!("{} ago", duration::like_docker(age)),
         if row.who.is_empty() {
             "unknown".to_owned()
         } else {

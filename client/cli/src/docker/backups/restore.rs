@@ -8,12 +8,12 @@ use berth_wire::backups::check_volume_name;
 use berth_wire::message;
 use berth_wire::message::{Advised, Remedy};
 use berth_wire::restores::{RestoreOrder, RestorePhase, RestorePlan, RestoreProgress};
+use berth_wire::size;
 use serde::de::IgnoredAny;
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 
 use crate::args::{GlobalFlags, Output, VolumeRestoreArgs};
-use crate::docker::output::format_size;
 use crate::documents;
 use crate::exit::{FAILED, Failure, INTERRUPTED, Outcome, new_route_failure};
 use crate::progress::Progress;
@@ -141,7 +141,7 @@ async fn follow(client: &EngineClient, plan_id: &str) -> Result<Vec<Advised<Rest
 }
 
 fn describe_phase(restore: &RestoreProgress) -> String {
-    let [copied, total] = [restore.copied_bytes, restore.total_bytes].map(|bytes| format_size(bytes.cast_signed()));
+    let [copied, total] = [restore.copied_bytes, restore.total_bytes].map(size::decimal);
     match restore.phase {
         RestorePhase::Downloading | RestorePhase::Downloaded => {
             format!("downloading and verifying on {}, {copied} of {total}", restore.host)

@@ -11,11 +11,11 @@ use berth_wire::maps::CollectMap as _;
 use berth_wire::message;
 use berth_wire::message::{Advised, Message};
 use berth_wire::operations::BackupOrder;
+use berth_wire::{duration, size};
 
 use tokio::time::sleep;
 
 use crate::args::{GlobalFlags, Output, VolumePolicyArgs};
-use crate::docker::output::format_size;
 use crate::documents;
 use crate::exit::{FAILED, Failure, INTERRUPTED, Outcome, new_route_failure};
 use crate::progress::Progress;
@@ -161,14 +161,14 @@ fn label(status: &SaveStatus) -> String {
 
 /// Without a terminal, only the steps are printed.
 fn show(progress: &mut Progress, status: &SaveStatus) {
-    let size = |bytes: u64| format_size(i64::try_from(bytes).unwrap_or(i64::MAX));
     let (step, amount) = match status.state {
         SaveState::Waiting => ("waiting for other work on the repository", String::new()),
         SaveState::Copying { bytes: 0 } => ("copying", String::new()),
-        SaveState::Copying { bytes } => ("copying", size(bytes)),
-        SaveState::Uploading { bytes, total_bytes } => {
-            ("uploading", format!("{} of {}", size(bytes), size(total_bytes)))
-        }
+        SaveState::Copying { bytes } => ("copying", size::decimal(bytes)),
+        SaveState::Uploading { bytes, total_bytes } => (
+            "uploading",
+            format!("{} of {}", size::decimal(bytes), size::decimal(total_bytes)),
+        ),
         SaveState::Saved(_) => ("done", String::new()),
         SaveState::Failed { .. } => ("failed", String::new()),
     };
@@ -201,8 +201,8 @@ pub(crate) async fn policy(global: &GlobalFlags, args: VolumePolicyArgs) -> Outc
         let report: Advised<PolicyReport> = response.map_err(new_route_failure)?;
 
         if global.output != Output::Json {
-            let every = format_millis(u64::from(report.policy.every_secs) * 1_000);
-            let limit = format_millis(report.policy.max_pause_ms.into());
+            let every = duration::exact(Duration::from_secs(report.policy.every_secs.into()));
+            let limit = duration::exact(Duration::from_millis(report.policy.max_pause_ms.into()));
             print_line(&match report.policy.mode {
                 _ if name == CLUSTER => format!("{name}: every {every}"),
                 BackupMode::Pause => format!("{name}: every {every}, with a pause of at most {limit}"),
@@ -220,14 +220,4 @@ pub(crate) async fn policy(global: &GlobalFlags, args: VolumePolicyArgs) -> Outc
         print_line(&serde_json::to_string(&reports)?)?;
     }
     Ok(0)
-}
-
-/// Uses the largest unit that is exact.
-fn format_millis(millis: u64) -> String {
-    let units = [(86_400_000, "d"), (3_600_000, "h"), (60_000, "m"), (1_000, "s")];
-    let (size, unit) = units
-        .into_iter()
-        .find(|(size, _)| millis.is_multiple_of(*size))
-        .unwrap_or((1, "ms"));
-    format!("{}{unit}", millis / size)
 }

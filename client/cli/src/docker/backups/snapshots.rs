@@ -8,13 +8,14 @@ use berth_wire::backups::report::{BackupReport, HistoryRow, RowState};
 use berth_wire::clock::{NANOS_PER_SECOND, render_zulu};
 use berth_wire::message;
 use berth_wire::message::Advised;
+use berth_wire::{duration, size};
 use serde::Deserialize as _;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 use crate::args::{GlobalFlags, Output};
 use crate::docker::containers::engine_client;
-use crate::docker::output::{format_size, format_table};
+use crate::docker::output::format_table;
 use crate::documents;
 use crate::exit::{FAILED, Failure, Outcome, new_route_failure};
 use crate::remedies;
@@ -147,7 +148,7 @@ fn history_cells(row: &HistoryRow) -> Vec<String> {
         format!("{:.8}", row.id),
         render_zulu(row.time.saturating_mul(NANOS_PER_SECOND), false),
         row.host.clone(),
-        format_size(i64::try_from(row.bytes).unwrap_or(i64::MAX)),
+        size::decimal(row.bytes),
         short_pause(row.pause_ms),
         format!("{}{fate}", row.copy),
         row.saved_with.join(", "),
@@ -162,10 +163,7 @@ fn short_age(seconds: Option<i64>) -> String {
     match seconds {
         None => "never".to_owned(),
         Some(..-60) => "in the future".to_owned(),
-        Some(age @ -60..120) => format!("{}s ago", age.max(0)),
-        Some(age @ 120..7_200) => format!("{}m ago", age / 60),
-        Some(age @ 7_200..172_800) => format!("{}h ago", age / 3_600),
-        Some(age) => format!("{}d ago", age / 86_400),
+        Some(age) => format!("{} ago", duration::rough_word(age)),
     }
 }
 

@@ -3,10 +3,11 @@
 use berth_sdk::EngineClient;
 use berth_wire::cluster::HostDocument;
 use berth_wire::message;
+use berth_wire::size;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use super::{PruneKind, confirmation_prompt, format_bytes, remove_unused};
+use super::{PruneKind, confirmation_prompt, remove_unused};
 use crate::args::{GlobalFlags, Output, PruneArgs};
 use crate::docker::containers::parse_filters;
 use crate::docker::output::format_table;
@@ -106,10 +107,10 @@ fn show(global: &GlobalFlags, hosts: &[PrunedHost]) -> std::io::Result<()> {
         return print_line(&json!({ "Deleted": deleted, "SpaceReclaimed": total, "Hosts": hosts }).to_string());
     }
 
-    let cell = |bytes: Option<u64>| bytes.map_or_else(|| "-".to_owned(), format_bytes);
+    let cell = |bytes: Option<u64>| bytes.map_or_else(|| "-".to_owned(), size::decimal);
     let lines = hosts
         .iter()
         .map(|host| vec![host.name.clone(), cell(host.images), cell(host.build_cache)]);
     print(&format_table(&["HOST", "IMAGES", "BUILD CACHE"], lines))?;
-    print_line(&format!("Total reclaimed space: {}", format_bytes(total)))
+    print_line(&format!("Total reclaimed space: {}", size::decimal(total)))
 }

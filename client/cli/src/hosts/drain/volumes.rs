@@ -4,11 +4,11 @@ use berth_sdk::EngineClient;
 use berth_wire::message;
 use berth_wire::message::Advised;
 use berth_wire::operations::{DrainProgress, MovedVolume, MovingVolumes, StayingVolume};
+use berth_wire::size;
 use serde::Serialize;
 use tokio::time::sleep;
 
 use super::{Drain, POLL_INTERVAL, QUORUM_GRACE_SECONDS, require_quorum};
-use crate::docker::output::format_size;
 use crate::documents;
 use crate::exit::Failure;
 use crate::terminal::{eprint_message, print_line, print_message};
@@ -24,7 +24,7 @@ fn subject(moving: &MovingVolumes) -> String {
 /// `None` once the move is committed.
 fn status(moving: &MovingVolumes) -> Option<String> {
     let (subject, to) = (subject(moving), &moving.to);
-    let [copied, total] = [moving.copied_bytes, moving.total_bytes].map(|bytes| format_size(bytes.cast_signed()));
+    let [copied, total] = [moving.copied_bytes, moving.total_bytes].map(size::decimal);
     match moving.phase.as_str() {
         "copying" | "copied" => Some(format!("{subject}: copying to {to}, {copied} of {total}")),
         "stopping" => Some(format!("{subject}: copying the last changes")),

@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 
 use berth_tls::Pem;
+use berth_wire::clock::parse_http_date;
 use berth_wire::https::HttpsSetting;
 use bytes::Bytes;
 use http::{HeaderValue, Request, Response, Uri, header};
@@ -15,8 +16,6 @@ use http_body_util::{BodyExt as _, Full, Limited};
 use instant_acme::{BodyWrapper, BytesResponse, HttpClient};
 use rustls::ClientConfig;
 use rustls_pki_types::{CertificateDer, ServerName};
-use time::OffsetDateTime;
-use time::format_description::well_known::Rfc2822;
 use tokio::sync::Mutex;
 use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
@@ -131,7 +130,7 @@ impl AcmeClient {
 
 fn parse_retry_after(value: &HeaderValue, now: i64) -> Option<i64> {
     let text = value.to_str().ok()?.trim();
-    let date = || Some(OffsetDateTime::parse(text, &Rfc2822).ok()?.unix_timestamp() - now);
+    let date = || Some(parse_http_date(text)? - now);
     Some(now + text.parse().ok().or_else(date)?.clamp(0, MAX_RETRY_AFTER))
 }
 

@@ -5,10 +5,9 @@ use std::cmp::Ordering;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use berth_wire::clock::Timestamp;
 use berth_wire::docker::ContainerSummary;
 use berth_wire::ids::{ContainerId, HostId};
-use time::OffsetDateTime;
-use time::format_description::well_known::Rfc3339;
 
 use super::Router;
 use crate::error::ClusterError;
@@ -16,7 +15,7 @@ use crate::error::ClusterError;
 /// A `since` or `before` filter.
 pub(super) struct AgeFilter {
     /// When the container that the filter names was created.
-    reference_time: OffsetDateTime,
+    reference_time: Timestamp,
     /// How a listed container's creation time must compare to that.
     wanted: Ordering,
 }
@@ -67,7 +66,7 @@ impl Router {
 
     async fn passes_age_filters(&self, host: &HostId, row: &ContainerSummary, filters: &[AgeFilter]) -> bool {
         for filter in filters {
-            let mut order = row.created.cmp(&filter.reference_time.unix_timestamp());
+            let mut order = row.created.cmp(&filter.reference_time.as_second());
             // The state is unknown if the host does not respond, so it cannot be asked.
             if order == Ordering::Equal
                 && row.state != "unknown"
@@ -84,8 +83,8 @@ impl Router {
         true
     }
 
-    async fn creation_time(&self, host: &HostId, id: &ContainerId) -> Result<Option<OffsetDateTime>, ClusterError> {
+    async fn creation_time(&self, host: &HostId, id: &ContainerId) -> Result<Option<Timestamp>, ClusterError> {
         let container = self.engines.for_host(host).container(id.as_str()).await?;
-        Ok(container.and_then(|container| OffsetDateTime::parse(&container.created, &Rfc3339).ok()))
+        Ok(container.and_then(|container| container.created.parse().ok()))
     }
 }

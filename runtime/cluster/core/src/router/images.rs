@@ -5,12 +5,11 @@ use std::sync::Arc;
 
 use berth_scheduler::services::commands::images_of;
 use berth_scheduler::{ContainerState, Image, State};
+use berth_wire::clock::Timestamp;
 use berth_wire::docker::{ImageDeleteItem, ImageInspect, ImageSummary};
 use berth_wire::ids::HostId;
 use berth_wire::message;
 use http::Method;
-use time::OffsetDateTime;
-use time::format_description::well_known::Rfc3339;
 
 use super::request_head::RequestHead;
 use super::{HostResponses, KnownHost, RESPONSE_TIMEOUT, Route, Router, is_success};
@@ -20,8 +19,8 @@ use crate::transport::engines::LOCAL_TIMEOUT;
 use crate::transport::http::{BufferedResponse, image_path, url_encode};
 
 /// When the image was last tagged.
-pub(super) fn last_tag_time(image: &ImageInspect) -> Option<OffsetDateTime> {
-    OffsetDateTime::parse(&image.metadata.last_tag_time, &Rfc3339).ok()
+pub(super) fn last_tag_time(image: &ImageInspect) -> Option<Timestamp> {
+    image.metadata.last_tag_time.parse().ok()
 }
 
 /// The image in a host's response to an inspect request; `None` if it lacks the image or has not responded.
@@ -56,7 +55,7 @@ pub(super) fn resolved_image(name: &str, image: ImageInspect) -> Image {
         .trim_start_matches("sha256:")
         .starts_with(name.trim_start_matches("sha256:"));
     Image {
-        tagged: last_tag_time(&image).and_then(|time| time.unix_timestamp_nanos().try_into().ok()),
+        tagged: last_tag_time(&image).and_then(|time| time.as_nanosecond().try_into().ok()),
         name: if is_id { image.id.clone() } else { name.to_owned() },
         id: image.id,
         digest: image.repo_digests.into_iter().next().unwrap_or_default(),
@@ -122,7 +121,7 @@ fn find_lost_tag<'a>(state: &'a State, name: &str, tagged: Option<&ImageInspect>
 
     let is_later = |image: &Image| {
         let Some(tagged) = tagged else { return true };
-        let tag_time = last_tag_time(tagged).map(OffsetDateTime::unix_timestamp_nanos);
+        let tag_time = last_tag_time(tagged).map(Timestamp::as_nanosecond);
         image.architecture == tagged.architecture && image.tagged.map(i128::from) > tag_time
     };
     let services = state.services.live();

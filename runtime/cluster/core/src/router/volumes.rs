@@ -13,6 +13,7 @@ use berth_scheduler::volumes::orders::{abandon_volume, check_not_lost, is_abando
 use berth_scheduler::{LocalResource, Request, State, keys};
 use berth_sdk::{DeleteOptions, SetOptions};
 use berth_services::error_codes::KEY_EXISTS;
+use berth_wire::clock::Timestamp;
 use berth_wire::docker::{VolumeKind, VolumeResource};
 use berth_wire::ids::HostId;
 use berth_wire::message;
@@ -22,8 +23,6 @@ use berth_wire::verbatim::Verbatim;
 use http::{Method, StatusCode};
 use serde::Deserialize;
 use serde_json::{Value, json};
-use time::OffsetDateTime;
-use time::format_description::well_known::Rfc3339;
 use tokio::time::{Instant, sleep};
 
 use super::pins::{Holder, add_host_restriction};
@@ -240,7 +239,7 @@ impl Router {
                 && self.engines.for_host(&holder.host).is_unused("volume", name).await == Ok(false);
             // An unreachable host's volume has no time, and `None` sorts before every time.
             let volume = holder.object.as_ref();
-            let created = volume.and_then(|volume| OffsetDateTime::parse(&volume.created_at, &Rfc3339).ok());
+            let created = volume.and_then(|volume| volume.created_at.parse::<Timestamp>().ok());
             ranked.push(((!is_used, holder.is_known_empty(), created), holder));
         }
 

@@ -1,5 +1,8 @@
 //! Words how the runs of a job stand, and why one cannot begin.
 
+use std::time::Duration;
+
+use berth_wire::duration;
 use berth_wire::jobs::{JobRun, RunState};
 
 causes! {
@@ -13,22 +16,12 @@ causes! {
     }
 }
 
-/// Seconds in the units of a label, as in `1h30m`.
-pub(crate) fn duration(seconds: u64) -> String {
-    let units = [(seconds / 3_600, "h"), (seconds / 60 % 60, "m"), (seconds % 60, "s")];
-    let used = units.into_iter().filter(|(count, _)| *count > 0);
-    let parts = Vec::from_iter(used.map(|(count, unit)| format!("{count}{unit}")));
-    if parts.is_empty() {
-        "0s".to_owned()
-    } else {
-        parts.concat()
-    }
-}
-
 /// A run that `began` at this local time, with its result. Its error is left out, since not everybody may see that.
 pub(crate) fn describe_run(run: &JobRun, began: &str) -> String {
     let seconds = run.ended.and_then(|ended| u64::try_from(ended - run.began).ok());
-    let after = seconds.map_or_else(String::new, |seconds| format!(" after {}", duration(seconds)));
+    let after = seconds.map_or_else(String::new, |seconds| {
+        format!(" after {}", duration::exact(Duration::from_secs(seconds)))
+    });
     match run.state {
         RunState::Pending => format!("the run of {began} is pending"),
         RunState::Running => format!("running since {began}"),

@@ -7,8 +7,8 @@ use berth_wire::causes::exit_suffix;
 use berth_wire::message;
 use berth_wire::message::{Message, Remedy};
 use berth_wire::remedy;
+use berth_wire::{duration, size};
 
-use super::requirements::memory_size;
 use super::{only_if, timestamp};
 
 /// A cause names this many hosts or services, and counts the others.
@@ -81,7 +81,7 @@ causes! {
         /// `limit` is in bytes.
         OutOfMemory { count: u32, limit: Option<u64>, has_compose_file: bool } => (
             "ran out of memory{}: the kernel has killed a process{}{}",
-            limit.map(|bytes| format!(" at its limit of {}", memory_size(bytes))), times(*count),
+            limit.map(|bytes| format!(" at its limit of {}", size::memory(bytes))), times(*count),
             only_if(*has_compose_file && limit.is_some(), "; its Compose file sets the limit")
         ),
         KeepsCrashing { fault: Fault } => ("keeps crashing: {}", fault),
@@ -132,7 +132,7 @@ causes! {
         TakesDown { cause: String, down: Vec<String> } => ("{cause}; down with it: {}", names(down)),
         Behind => ("receives changes late: check its link"),
         Unconfirmed => ("has not confirmed its containers since the store was restored"),
-        DiskFilling { percent: u64, free: u64 } => ("disk {percent} % full, with {} left", disk_size(*free)),
+        DiskFilling { percent: u64, free: u64 } => ("disk {percent} % full, with {} left", size::decimal(*free)),
         DiskRejectsWrites => ("disk full: its member rejects writes"),
         NoSpaceForImages => ("has too little disk space to accept an image"),
         CertificateNotRenewed { time: i64 } => (
@@ -163,11 +163,7 @@ causes! {
 }
 
 fn after(seconds: Option<u64>) -> Option<String> {
-    Some(match seconds? {
-        seconds @ 0..120 => format!(" after {seconds} s"),
-        seconds @ 120..7_200 => format!(" after {} min", seconds / 60),
-        seconds => format!(" after {} h", seconds / 3_600),
-    })
+    Some(format!(" after {}", duration::rough(seconds?.try_into().ok()?)))
 }
 
 fn times(count: u32) -> Option<String> {
@@ -186,13 +182,6 @@ fn names(all: &[String]) -> String {
     match all.split_at_checked(MAX_NAMES) {
         None | Some((_, [])) => all.join(", "),
         Some((named, others)) => format!("{} and {} more", named.join(", "), others.len()),
-    }
-}
-
-fn disk_size(bytes: u64) -> String {
-    match bytes / 1_000_000 {
-        megabytes @ 0..10_000 => format!("{megabytes} MB"),
-        megabytes => format!("{} GB", megabytes / 1_000),
     }
 }
 

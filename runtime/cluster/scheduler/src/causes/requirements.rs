@@ -5,12 +5,11 @@ use std::fmt;
 use std::path::Path;
 
 use berth_wire::reasons::Pin;
+use berth_wire::size;
 
 /// Maximum number of hosts or ports listed by name in a reason; the rest are only counted.
 const MAX_LISTED_NAMES: usize = 8;
 const NANO_CPUS_PER_CPU: u64 = 1_000_000_000;
-const MIB: u64 = 1 << 20;
-const GIB: u64 = 1 << 30;
 
 /// What a host must be or have to pass a filter. It only borrows its facts, so that a filter which excludes no host
 /// allocates nothing. Hosts are given by name.
@@ -124,7 +123,7 @@ impl fmt::Display for Requirement<'_> {
             Self::Active => f.write_str("neither drained nor paused"),
             Self::Architecture(names) => write!(f, "architecture {}", names.join(" or ")),
             Self::InClusterNetwork => f.write_str("in the cluster network"),
-            Self::FreeMemory(bytes) => write!(f, "{} free", memory_size(bytes)),
+            Self::FreeMemory(bytes) => write!(f, "{} free", size::memory(bytes)),
             Self::FreeNanoCpus(nano_cpus) => write!(f, "{} CPUs free", cpu_count(nano_cpus)),
             Self::FreePorts([port]) => write!(f, "port {port} free"),
             Self::FreePorts(ports) => write!(f, "ports {} free", truncated_list(ports)),
@@ -228,14 +227,6 @@ fn truncated_list(items: &[&str]) -> String {
     match items.split_at_checked(MAX_LISTED_NAMES) {
         None | Some((_, [])) => items.join(", "),
         Some((named, others)) => format!("{} and {} more", named.join(", "), others.len()),
-    }
-}
-
-pub(super) fn memory_size(bytes: u64) -> String {
-    if bytes.is_multiple_of(GIB) {
-        format!("{} GiB", bytes / GIB)
-    } else {
-        format!("{} MiB", bytes.div_ceil(MIB))
     }
 }
 

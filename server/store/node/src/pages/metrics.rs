@@ -269,7 +269,7 @@ fn write_store_metrics(app: &AppState, page: &mut Page) {
 
 fn write_process_metrics(app: &AppState, process: &ProcessStats, page: &mut Page) {
     page.counter("process_cpu_seconds_total", "Total CPU time.", process.cpu_seconds);
-    let started = app.started.unix_timestamp_nanos() / 1_000_000;
+    let started = app.started.as_nanosecond() / 1_000_000;
     page.gauge(
         "process_start_time_seconds",
         "Process start time, in seconds since the Unix epoch.",

@@ -1,12 +1,14 @@
 //! `berth.timeout`. A task's own host ends it, by the clock that has dated its start, so a new scheduler changes
 //! nothing.
 
+use std::time::Duration;
+
+use berth_wire::duration;
 use berth_wire::ids::HostId;
 use berth_wire::message::Message;
 use berth_wire::reasons::Reason;
 
 use crate::causes::TaskCause;
-use crate::causes::jobs::duration;
 use crate::model::State;
 use crate::services::{TaskRef, TaskState};
 
@@ -24,7 +26,7 @@ pub(crate) fn timeout_error(state: &State, task: TaskRef<'_>, now: i64) -> Optio
     let seconds = limit_ms(state, task)?.div_ceil(1_000);
     (expiry(state, task)? <= now).then(|| {
         TaskCause::TimedOut {
-            limit: duration(seconds),
+            limit: duration::exact(Duration::from_secs(seconds)),
         }
         .into()
     })
