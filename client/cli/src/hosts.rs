@@ -16,7 +16,7 @@ use std::time::Duration;
 use berth_sdk::{EngineClient, SdkError};
 use berth_wire::cluster::{Availability, HostDetails, HostRow, JoinRequest, PlacementRow, SettingsChange};
 use berth_wire::message;
-use berth_wire::message::{Advised, Message, Remedy};
+use berth_wire::message::{Message, Remedies, Remedy};
 use berth_wire::operations::MembershipNotes;
 use berth_wire::size;
 use serde::Deserialize;
@@ -49,6 +49,8 @@ const DOCKER_HOST_HINT: &str =
 #[serde(default, rename_all = "PascalCase")]
 struct Info {
     swarm: SwarmWarnings,
+    #[serde(rename = "remedies")]
+    remedies: Remedies,
 }
 
 #[derive(Default, Deserialize)]
@@ -107,7 +109,7 @@ async fn join(global: &GlobalFlags, args: JoinArgs) -> Outcome {
     };
 
     let is_joined = engine.hosts().await.is_ok_and(|hosts| !hosts.is_empty());
-    let response: Advised<MembershipNotes> = match documents::post_or_default(&engine, "/swarm/join", &request).await {
+    let response: MembershipNotes = match documents::post_or_default(&engine, "/swarm/join", &request).await {
         // Docker's route advises `docker swarm leave`. Scripts match the first words.
         Err(SdkError::Engine { status: 503, .. }) if is_joined => {
             return Err(Failure::usage(message!(
@@ -130,9 +132,8 @@ async fn join(global: &GlobalFlags, args: JoinArgs) -> Outcome {
     warn_if_two_hosts(&hosts);
 
     let should_probe = true;
-    if let Ok(Ok(mut report)) = timeout(NETWORK_REPORT_TIMEOUT, engine.advised_network_report(should_probe)).await {
+    if let Ok(Ok(mut report)) = timeout(NETWORK_REPORT_TIMEOUT, engine.network_report(should_probe)).await {
         report
-            .document
             .hosts
             .retain(|host| this_host.is_some_and(|row| row.host.id == host.id));
         cluster_network::warn(&report);
@@ -163,7 +164,7 @@ fn warn_if_two_hosts(hosts: &[HostRow]) {
 
 async fn leave(global: &GlobalFlags, force: bool, discard_services: bool) -> Outcome {
     let path = format!("/swarm/leave?force={force}&discard-services={discard_services}");
-    let response: Advised<MembershipNotes> = documents::post_or_default(&engine_client(global)?, &path, &()).await?;
+    let response: MembershipNotes = documents::post_or_default(&engine_client(global)?, &path, &()).await?;
     if response.notes.is_empty() {
         eprint_message("this host is on its own again; its containers keep running");
     }
@@ -207,7 +208,7 @@ async fn list_hosts(engine: &EngineClient, output: Output) -> Outcome {
 async fn warn_about_hosts(engine: &EngineClient, hosts: &[HostRow]) {
     let lacks_quorum = hosts.iter().any(|row| row.is_own && row.silent.is_some());
     if lacks_quorum {
-        if let Ok(Some(problem)) = engine.advised_authority_problem().await {
+        if let Ok(Some(problem)) = engine.authority_problem().await {
             eprint_message(problem);
         }
         eprint_message(message!(
@@ -232,14 +233,14 @@ async fn warn_about_hosts(engine: &EngineClient, hosts: &[HostRow]) {
     }
     warn_if_two_hosts(hosts);
 
-    if let Ok(Ok(info)) = timeout(WARNINGS_TIMEOUT, documents::get::<Advised<Info>>(engine, "/info")).await {
+    if let Ok(Ok(info)) = timeout(WARNINGS_TIMEOUT, documents::get::<Info>(engine, "/info")).await {
         print_notes(&info.swarm.warnings, &info.remedies);
     }
 }
 
 /// Explains an empty host list.
 async fn no_cluster_failure(engine: &EngineClient) -> Failure {
-    if let Ok(Some(problem)) = engine.advised_authority_problem().await {
+    if let Ok(Some(problem)) = engine.authority_problem().await {
         return Failure::usage(problem);
     }
     Failure::usage(message!(
@@ -262,7 +263,7 @@ async fn remove_hosts(global: &GlobalFlags, names: &[String], force: bool, aband
         let host = percent_encode(name);
         let list = percent_encode(&abandoned.join(","));
         let path = format!("/nodes/{host}?force={force}&abandon-volumes={list}");
-        let response: Advised<MembershipNotes> = documents::delete_or_default(&engine, &path).await?;
+        let response: MembershipNotes = documents::delete_or_default(&engine, &path).await?;
         print_notes(&response.notes, &response.remedies);
 
         let by_name = hosts.iter().find(|row| row.host.name == name);

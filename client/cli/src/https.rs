@@ -5,7 +5,7 @@ mod reasons;
 use berth_sdk::EngineClient;
 use berth_wire::https::{HttpsReport, HttpsSettingRequest, RouteReport};
 use berth_wire::message;
-use berth_wire::message::{Advised, Message, Remedy};
+use berth_wire::message::{Message, Remedy};
 
 use crate::args::{GlobalFlags, HttpsAction, Output};
 use crate::docker::containers::engine_client;
@@ -42,7 +42,7 @@ async fn retry(global: &GlobalFlags) -> Outcome {
     }
 
     match global.output {
-        Output::Json => print_line(&serde_json::to_string(&report.document)?)?,
+        Output::Json => print_line(&serde_json::to_string(&report)?)?,
         Output::Text => print(&String::from_iter(problems(&report).into_iter().map(report_line)))?,
     }
     Ok(0)
@@ -52,7 +52,7 @@ async fn retry(global: &GlobalFlags) -> Outcome {
 async fn list(global: &GlobalFlags) -> Outcome {
     let report = fetch_with_reasons(&engine_client(global)?).await?;
     match global.output {
-        Output::Json => print_line(&serde_json::to_string(&report.document)?)?,
+        Output::Json => print_line(&serde_json::to_string(&report)?)?,
         Output::Text if report.routes.is_empty() => eprint_message(message!(
             "no service has a route. Add the label berth.https in its Compose file, or: {}",
             Remedy::new("docker service update --label-add berth.https=NAME SERVICE")
@@ -62,16 +62,16 @@ async fn list(global: &GlobalFlags) -> Outcome {
     Ok(if report.is_healthy() { 0 } else { FAILED })
 }
 
-pub(crate) async fn fetch(client: &EngineClient) -> Result<Advised<HttpsReport>, Failure> {
+pub(crate) async fn fetch(client: &EngineClient) -> Result<HttpsReport, Failure> {
     documents::get(client, PATH).await.map_err(new_route_failure)
 }
 
 /// Each problem once, those of the routes first. Routes with one name or service have the same.
-pub(crate) fn problems(report: &Advised<HttpsReport>) -> Vec<Message> {
+pub(crate) fn problems(report: &HttpsReport) -> Vec<Message> {
     let of_routes = report.routes.iter().filter_map(|route| route.problem.as_ref());
     let mut problems = Vec::new();
     for text in of_routes.chain(&report.problems) {
-        let problem = report.message(text);
+        let problem = report.remedies.message(text);
         if !problems.contains(&problem) {
             problems.push(problem);
         }
@@ -92,12 +92,12 @@ pub(crate) fn describe(route: &RouteReport) -> String {
 }
 
 /// Like [`fetch`], with the reasons of the proxies' errors, for which the daemon asks every host.
-pub(crate) async fn fetch_with_reasons(client: &EngineClient) -> Result<Advised<HttpsReport>, Failure> {
+pub(crate) async fn fetch_with_reasons(client: &EngineClient) -> Result<HttpsReport, Failure> {
     let path = format!("{PATH}?reasons=true");
     documents::get(client, &path).await.map_err(new_route_failure)
 }
 
-fn format_report(report: &Advised<HttpsReport>) -> String {
+fn format_report(report: &HttpsReport) -> String {
     let header = ["ROUTE", "SERVICE", "TASKS", "HOSTS", "CERTIFICATE"];
     let mut text = format_table(&header, report.routes.iter().map(route_row));
     text.extend(problems(report).into_iter().map(report_line));
@@ -138,7 +138,7 @@ mod tests {
             {"route": "c.example", "service": "web", "redirects_to": "a.example", "certificate": "pending",
                 "is_pending": true},
         ]});
-        let report: Advised<HttpsReport> = serde_json::from_value(report).expect("a report");
+        let report: HttpsReport = serde_json::from_value(report).expect("a report");
         let squeeze = |line: &str| line.split_whitespace().collect::<Vec<_>>().join(" ");
         assert_eq!(
             format_report(&report).lines().map(squeeze).collect::<Vec<_>>(),

@@ -1,6 +1,5 @@
 //! Docker Engine API client: container and daemon endpoints.
 
-mod advised;
 mod build;
 mod cluster_network;
 mod exec;

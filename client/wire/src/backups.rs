@@ -10,7 +10,7 @@ use std::str::FromStr;
 use serde::{Deserialize, Serialize};
 
 use crate::docker::is_anonymous_volume;
-use crate::message::Remedy;
+use crate::message::{Message, Remedies, Remedy};
 use crate::volume_names::{MIN_NAME_BYTES, is_well_formed_name, original_name};
 
 /// Stands for the cluster's state where a volume's name or copy ID is expected. No volume can have this name.
@@ -181,6 +181,9 @@ pub struct PolicyReport {
     pub policy: Policy,
     /// Why its data may not be safe.
     pub warnings: Vec<String>,
+    /// The commands that the warnings advise.
+    #[serde(default, skip_serializing_if = "Remedies::is_empty")]
+    pub remedies: Remedies,
 }
 
 /// An accepted `berth volume backup`.
@@ -190,6 +193,9 @@ pub struct ManualBackup {
     pub id: String,
     /// The volumes on all hosts.
     pub volumes: Vec<SaveStatus>,
+    /// The commands that the results of all volumes advise.
+    #[serde(default, skip_serializing_if = "Remedies::is_empty")]
+    pub remedies: Remedies,
 }
 
 /// How far the manual backup of one copy is.
@@ -230,6 +236,9 @@ pub enum SaveState {
     Failed {
         /// The cause.
         error: String,
+        /// The commands that the cause advises.
+        #[serde(default, skip_serializing_if = "Remedies::is_empty")]
+        remedies: Remedies,
     },
 }
 
@@ -242,9 +251,21 @@ impl SaveState {
 
     /// A failure with this cause.
     #[must_use]
-    pub fn failed(error: &str) -> Self {
+    pub fn failed(error: impl Into<Message>) -> Self {
+        let error = error.into();
         Self::Failed {
-            error: error.to_owned(),
+            remedies: error.remedies().into(),
+            error: error.into_text(),
+        }
+    }
+
+    /// A failure's cause or a success's warning, with its remedies.
+    #[must_use]
+    pub fn problem(&self) -> Option<Message> {
+        match self {
+            Self::Failed { error, remedies } => Some(remedies.message(error)),
+            Self::Saved(saved) => Some(Message::received(saved.warning.as_ref()?, &saved.remedies)),
+            Self::Waiting | Self::Copying { .. } | Self::Uploading { .. } => None,
         }
     }
 }

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use crate::docker::ContainerSummary;
+use crate::message::Remedies;
 use crate::reasons::{LeftData, Reason};
 
 /// The store directory for all cluster state. Only the cluster's hosts may access it.
@@ -199,6 +200,9 @@ pub struct PlacementRow {
     /// What that move has left behind. `reasons` has a line on it too.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub left_data: Option<LeftData>,
+    /// The commands that its texts advise.
+    #[serde(skip_serializing_if = "Remedies::is_empty")]
+    pub remedies: Remedies,
 }
 
 /// A proposed move of containers from one host to another, to rebalance the cluster.

@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::docker::{NetworkCreate, VolumeCreate};
+use crate::message::Remedies;
 use crate::reasons::Reason;
 
 /// A request has all specs of a project, so it may be as long as a cluster's state. A longer one is rejected.
@@ -91,6 +92,9 @@ pub struct Forecast {
     pub changes: Vec<SpecChange>,
     /// All services of the project, by name.
     pub services: Vec<ServiceForecast>,
+    /// The commands that its texts advise.
+    #[serde(skip_serializing_if = "Remedies::is_empty")]
+    pub remedies: Remedies,
 }
 
 /// What sending a spec would do.

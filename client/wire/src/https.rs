@@ -2,6 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::message::Remedies;
+
 /// A service's routes, separated by commas: names, each with an optional path prefix.
 pub const HTTPS_LABEL: &str = "berth.https";
 /// The port in the tasks.
@@ -82,6 +84,9 @@ pub struct HttpsReport {
     /// The names of the running hosts whose reasons are missing.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub missing_hosts: Vec<String>,
+    /// The commands that its texts advise.
+    #[serde(skip_serializing_if = "Remedies::is_empty")]
+    pub remedies: Remedies,
 }
 
 impl HttpsReport {
@@ -143,4 +148,7 @@ pub struct RouteReport {
     pub is_served: bool,
     /// Why it is not served, or why its renewal is failing; `None` while it is pending.
     pub problem: Option<String>,
+    /// The commands that its texts advise. Empty within an [`HttpsReport`], which has those of all its parts.
+    #[serde(skip_serializing_if = "Remedies::is_empty")]
+    pub remedies: Remedies,
 }

@@ -4,6 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
+use crate::message::Remedies;
+
 /// What `berth drain` and `berth rebalance` report about a host, besides the moves themselves.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
@@ -20,4 +22,7 @@ pub struct Leftovers {
     pub remaining: Vec<String>,
     /// How many containers run, are paused or will restart there. `None` if the host's engine did not respond.
     pub active: Option<usize>,
+    /// The commands that its texts advise.
+    #[serde(skip_serializing_if = "Remedies::is_empty")]
+    pub remedies: Remedies,
 }

@@ -16,14 +16,13 @@ mod spelling;
 
 use std::borrow::Cow;
 use std::fmt;
-use std::ops::Deref;
 
 use serde::{Deserialize, Serialize};
 
 use crate::reasons::Reason;
 
 pub use layout::WIDTH;
-pub use remedy::{Remedies, Remedy};
+pub use remedy::{Remedies, Remedy, texts_and_remedies};
 pub use spelling::closest_name;
 
 /// Builds a [`Message`] as `format!` builds a string. Each positional argument is a [`Fragment`], and hands its
@@ -238,62 +237,6 @@ impl<T: Fragment> Fragment for Option<T> {
     }
 }
 
-/// A response document, with the remedies that its texts advise as one more field. It serves public documents too,
-/// which can get no fields of their own.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Advised<T> {
-    /// The document, as every version sends it.
-    #[serde(flatten)]
-    pub document: T,
-    /// The remedies of all its texts.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub remedies: Vec<Remedy>,
-}
-
-impl<T> Advised<T> {
-    /// Keeps a fragment's remedies, and returns its text for a field of the document.
-    pub fn record_and_render(&mut self, fragment: impl Fragment) -> String {
-        let mut collected = Message {
-            remedies: std::mem::take(&mut self.remedies),
-            ..Message::default()
-        };
-        let text = collected.adopt(&fragment);
-        self.remedies = collected.remedies;
-        text
-    }
-
-    /// The remedies so far, with the document that was built from their texts.
-    pub fn with_document<U>(self, document: U) -> Advised<U> {
-        Advised {
-            document,
-            remedies: self.remedies,
-        }
-    }
-
-    /// One of the document's texts with its remedies.
-    #[must_use]
-    pub fn message(&self, text: &str) -> Message {
-        Message::received(text, &self.remedies)
-    }
-}
-
-impl<T> From<T> for Advised<T> {
-    fn from(document: T) -> Self {
-        Self {
-            document,
-            remedies: Vec::new(),
-        }
-    }
-}
-
-impl<T> Deref for Advised<T> {
-    type Target = T;
-
-    fn deref(&self) -> &T {
-        &self.document
-    }
-}
-
 /// A message as an error. [`crate::failure::message`] finds its remedies anywhere in a chain of sources.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MessageError(pub Message);
@@ -390,15 +333,17 @@ mod tests {
 
     #[test]
     fn a_document_gets_one_more_field_only_if_it_advises_something() {
-        let mut advised = Advised::<()>::default();
-        assert_eq!(
-            json!(advised.clone().with_document(json!({ "a": 1 }))),
-            json!({ "a": 1 })
-        );
+        let document = |warnings: &[Message]| {
+            let (warnings, remedies) = texts_and_remedies(warnings);
+            json!(crate::operations::Warnings { warnings, remedies })
+        };
+        let leave = || message!("to leave: {}", Remedy::new("berth leave"));
 
-        let text = advised.record_and_render(message!("to leave: {}", Remedy::new("berth leave")));
-        let wanted = json!({ "a": "to leave: `berth leave`", "remedies": [{ "command": "berth leave" }] });
-        assert_eq!(json!(advised.with_document(json!({ "a": text }))), wanted);
+        assert_eq!(document(&["a".into()]), json!({ "warnings": ["a"] }));
+        assert_eq!(
+            document(&[leave(), leave()]),
+            json!({ "warnings": [leave().text(), leave().text()], "remedies": [{ "command": "berth leave" }] })
+        );
     }
 
     #[test]

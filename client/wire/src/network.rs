@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::docker::NetworkCreate;
 use crate::ids::{ContainerId, TaskId};
-use crate::message::Message;
+use crate::message::{Message, Remedies};
 use crate::reasons::NetworkFault;
 #[doc(hidden)]
 pub use liveness::Liveness;
@@ -456,6 +456,9 @@ pub struct NetworkReport {
     pub problems: Vec<String>,
     /// What each of those messages is about, in their order.
     pub faults: Vec<NetworkFault>,
+    /// The commands that its texts advise.
+    #[serde(skip_serializing_if = "Remedies::is_empty")]
+    pub remedies: Remedies,
 }
 
 impl NetworkReport {
@@ -521,6 +524,9 @@ pub struct PathReport {
     pub reachable: bool,
     /// The common network, or the first obstacle.
     pub message: String,
+    /// The commands that the message advises.
+    #[serde(skip_serializing_if = "Remedies::is_empty")]
+    pub remedies: Remedies,
 }
 
 /// Why a call between the engine and the cluster has failed.

@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::cluster::MoveRow;
+use crate::message::Remedies;
 
 /// The response to a join, a leave or the removal of a host.
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -10,6 +11,9 @@ use crate::cluster::MoveRow;
 pub struct MembershipNotes {
     /// What has become of the host's containers and data, and warnings.
     pub notes: Vec<String>,
+    /// The commands that the notes advise.
+    #[serde(rename = "remedies", skip_serializing_if = "Remedies::is_empty")]
+    pub remedies: Remedies,
 }
 
 /// The response to a change that has succeeded.
@@ -18,6 +22,9 @@ pub struct MembershipNotes {
 pub struct Warnings {
     /// What the operator still has to know.
     pub warnings: Vec<String>,
+    /// The commands that the warnings advise.
+    #[serde(skip_serializing_if = "Remedies::is_empty")]
+    pub remedies: Remedies,
 }
 
 /// The request of `POST /berth/quorum`.
@@ -61,6 +68,9 @@ pub enum RebalancePlan {
         /// What is left out, and why.
         #[serde(default)]
         skipped: Vec<String>,
+        /// The commands that those reasons advise.
+        #[serde(default, skip_serializing_if = "Remedies::is_empty")]
+        remedies: Remedies,
     },
 }
 
@@ -80,6 +90,9 @@ pub struct DrainProgress {
     pub moved: Vec<MovedVolume>,
     /// Those that cannot.
     pub stays: Vec<StayingVolume>,
+    /// The commands that its texts advise.
+    #[serde(default, skip_serializing_if = "Remedies::is_empty")]
+    pub remedies: Remedies,
 }
 
 /// Volumes that move together.
@@ -138,6 +151,9 @@ pub struct Promoted {
     pub host: String,
     /// What the operator still has to do or know.
     pub notes: Vec<String>,
+    /// The commands that the notes advise.
+    #[serde(default, skip_serializing_if = "Remedies::is_empty")]
+    pub remedies: Remedies,
 }
 
 /// The request of `POST /berth/backups/jobs`.

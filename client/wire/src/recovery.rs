@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 
 use crate::backups::repository::Access;
+use crate::message::Remedies;
 
 /// The arguments of `berth recover`.
 #[derive(Debug, Serialize, Deserialize)]
@@ -43,6 +44,9 @@ pub struct RecoveryReport {
     pub volumes: BTreeSet<String>,
     /// What is missing, or needs the operator.
     pub warnings: Vec<String>,
+    /// The commands that the warnings advise.
+    #[serde(skip_serializing_if = "Remedies::is_empty")]
+    pub remedies: Remedies,
 }
 
 /// What `berth cluster restore-quorum` would do on a host.
@@ -58,6 +62,9 @@ pub struct QuorumPlan {
     pub silent_secs: u64,
     /// The latest backup that this host's store records, in Unix seconds. It dates the store across restarts.
     pub last_backup: Option<i64>,
+    /// The commands that the obstacle advises.
+    #[serde(default, skip_serializing_if = "Remedies::is_empty")]
+    pub remedies: Remedies,
 }
 
 /// A host that does not respond, with what it last reported.

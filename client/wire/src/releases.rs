@@ -4,6 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
+use crate::message::Remedies;
+
 /// The response of `/berth/releases/STACK`. It has nothing of a spec but its image.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct ReleaseList {
@@ -132,6 +134,9 @@ pub struct RollbackPlan {
     pub remove_last: Vec<String>,
     /// The ID that each image name had in the release.
     pub images: BTreeMap<String, String>,
+    /// The commands that its texts advise.
+    #[serde(default, skip_serializing_if = "Remedies::is_empty")]
+    pub remedies: Remedies,
 }
 
 /// A service that a rollback creates or updates.

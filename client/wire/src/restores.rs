@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use crate::ids::{ContainerId, CopyId, HostId, empty_as_none, empty_values_as_none};
-use crate::message::{Fragment, Remedy};
+use crate::message::{Fragment, Remedies, Remedy};
 
 /// The arguments of `berth volume restore`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -34,6 +34,9 @@ pub struct RestorePlan {
     pub notes: Vec<String>,
     /// Why lost volumes are left out that have snapshots or waiting replicas.
     pub errors: Vec<String>,
+    /// The commands that its texts advise.
+    #[serde(default, skip_serializing_if = "Remedies::is_empty")]
+    pub remedies: Remedies,
 }
 
 /// A restore as the API shows it.
@@ -58,6 +61,9 @@ pub struct RestoreProgress {
     /// See [`VolumeRestore::warning`].
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub warning: String,
+    /// The commands that its texts advise.
+    #[serde(default, skip_serializing_if = "Remedies::is_empty")]
+    pub remedies: Remedies,
 }
 
 /// One attempt to fill volumes from the repository, and to give them to their users.

@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use crate::binds::BindRecord;
 use crate::cluster::ServiceState;
 use crate::jobs::ScheduleStatus;
+use crate::message::Remedies;
 use crate::reasons::Reason;
 
 /// The services under a stack's name or of all stacks, and what Compose needs to know of the responding host.
@@ -28,6 +29,9 @@ pub struct StackStatus {
     pub protected: BTreeSet<String>,
     /// Sorted by name.
     pub services: Vec<StackService>,
+    /// The commands that its texts advise.
+    #[serde(skip_serializing_if = "Remedies::is_empty")]
+    pub remedies: Remedies,
 }
 
 /// The response of `/berth/former/stacks`: the projects of the cluster that a host has left.
@@ -93,6 +97,9 @@ pub struct StackService {
     pub up_to_date: u64,
     /// Increases by one with each update or rollback.
     pub version: u64,
+    /// The commands that its texts advise. Empty within a [`StackStatus`], which has those of all its parts.
+    #[serde(skip_serializing_if = "Remedies::is_empty")]
+    pub remedies: Remedies,
 }
 
 /// An entry of Docker's `Endpoint.Ports`.

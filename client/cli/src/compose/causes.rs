@@ -49,8 +49,8 @@ pub(super) async fn find(
             None if may_have_failed && calls.len() < MAX_INSPECTED => {
                 let (client, id) = (client.clone(), row.id.clone());
                 calls.spawn(async move {
-                    let inspected = timeout(INSPECT_TIMEOUT, client.advised_inspect(&id)).await.ok()?.ok()?;
-                    Some((id, inspected.message(&beyond_exit_code(&inspected.state)?)))
+                    let inspected = timeout(INSPECT_TIMEOUT, client.inspect(&id)).await.ok()?.ok()?;
+                    Some((id, inspected.remedies.message(&beyond_exit_code(&inspected.state)?)))
                 });
             }
             None | Some("") => {}

@@ -190,9 +190,9 @@ impl PlanExecutor {
             EngineCall::CreateVolume(volume) => drop(client.create_volume(&volume).await?),
             EngineCall::CreateContainer { name, mut request } => {
                 proxies::add_to_environment(client, &mut request.config.env);
-                let created = client.advised_create(Some(&name), &request).await?;
+                let created = client.create(Some(&name), &request).await?;
                 for warning in &created.warnings {
-                    print_diagnostic(message!("warning: {name}: {}", created.message(warning)));
+                    print_diagnostic(message!("warning: {name}: {}", created.remedies.message(warning)));
                 }
             }
             EngineCall::Upload { container, file } => self.upload(&container, &file).await?,

@@ -16,7 +16,7 @@ use berth_wire::docker::{CreateRequest, CreateResponse, DetachKeys};
 use berth_wire::forecast::ForecastRequest;
 use berth_wire::maps::CollectMap as _;
 use berth_wire::message;
-use berth_wire::message::{Advised, shell_word};
+use berth_wire::message::shell_word;
 use serde::Deserialize as _;
 use serde_json::json;
 
@@ -320,9 +320,9 @@ impl<'a> OneOff<'a> {
         }
     }
 
-    async fn create(&self, name: &str, request: &CreateRequest) -> Result<Advised<CreateResponse>, SdkError> {
+    async fn create(&self, name: &str, request: &CreateRequest) -> Result<CreateResponse, SdkError> {
         if self.files.is_empty() {
-            return self.client.advised_create(Some(name), request).await;
+            return self.client.create(Some(name), request).await;
         }
         let mut body = json!(request);
         body[container_files::FIELD] = json!(self.files);
@@ -341,7 +341,7 @@ impl<'a> OneOff<'a> {
         proxies::add_to_environment(client, &mut request.config.env);
         let created = self.create(name, &request).await.map_err(engine_error)?;
         for warning in &created.warnings {
-            print_diagnostic(message!("warning: {name}: {}", created.message(warning)));
+            print_diagnostic(message!("warning: {name}: {}", created.remedies.message(warning)));
         }
         for file in &service.uploads {
             PlanExecutor::new(client).upload(&created.id, file).await?;

@@ -6,7 +6,7 @@ use berth_compose::{EngineCall, Plan, Project};
 use berth_sdk::EngineClient;
 use berth_wire::forecast::{ForecastRequest, MAX_CONTAINERS, PlainDeploy, PlannedContainer, ProjectForecast};
 use berth_wire::message;
-use berth_wire::message::{Advised, Message};
+use berth_wire::message::Message;
 use serde_json::json;
 use tokio::time::{sleep, timeout};
 
@@ -57,10 +57,10 @@ async fn attempt(client: &EngineClient, project: &str, request: &ForecastRequest
     }
 }
 
-fn check(forecast: &Advised<ProjectForecast>) -> Result<(), Failure> {
+fn check(forecast: &ProjectForecast) -> Result<(), Failure> {
     let services = forecast.services.iter();
     let lines = services.filter_map(|service| {
-        let cause = forecast.message(&service.obstacles.first()?.subject);
+        let cause = forecast.remedies.message(&service.obstacles.first()?.subject);
         Some(message!("service {}: {}", service.name, cause))
     });
     let message = Message::join(lines, "\n");

@@ -7,7 +7,6 @@ use berth_compose::stack::Summary;
 use berth_sdk::EngineClient;
 use berth_wire::forecast::{ForecastRequest, ProjectForecast, Workload};
 use berth_wire::message;
-use berth_wire::message::Advised;
 use berth_wire::reasons::Reason;
 
 use super::state::{Images, inspect_all, list_containers, percent_encode};
@@ -30,7 +29,7 @@ pub(super) async fn fetch_forecast(
     client: &EngineClient,
     project: &str,
     request: &ForecastRequest,
-) -> Result<Advised<ProjectForecast>, Failure> {
+) -> Result<ProjectForecast, Failure> {
     post(client, project, request, "").await
 }
 
@@ -39,7 +38,7 @@ async fn post(
     project: &str,
     request: &ForecastRequest,
     query: &str,
-) -> Result<Advised<ProjectForecast>, Failure> {
+) -> Result<ProjectForecast, Failure> {
     let path = format!("/berth/stacks/{}/forecast{query}", percent_encode(project));
     documents::post(client, &path, request).await
 }
@@ -76,17 +75,17 @@ async fn fetch_and_print(client: &EngineClient, name: &str, query: &str, context
     }
 }
 
-pub(super) async fn print(client: &EngineClient, forecast: &Advised<ProjectForecast>, context: Context<'_>) {
+pub(super) async fn print(client: &EngineClient, forecast: &ProjectForecast, context: Context<'_>) {
     print_services(client, forecast, context).await;
     let has_news = context.news.is_none_or(|news| !news.is_empty());
     for (line, reason) in forecast.unsaved.iter().zip(&forecast.unsaved_reasons) {
         if has_news || *reason == Reason::BackupsFail {
-            eprint_message(forecast.message(line));
+            eprint_message(forecast.remedies.message(line));
         }
     }
 }
 
-async fn print_services(client: &EngineClient, forecast: &Advised<ProjectForecast>, context: Context<'_>) {
+async fn print_services(client: &EngineClient, forecast: &ProjectForecast, context: Context<'_>) {
     let (known, news) = (context.images, context.news);
     let services = || forecast.services.iter();
     if forecast.host_count == 1 && services().all(|one| one.workload == Workload::Containers) {

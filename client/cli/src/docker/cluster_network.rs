@@ -1,7 +1,7 @@
 //! `berth network check`, and what `up`, `join` and `why` report about the cluster network.
 
 use berth_wire::message;
-use berth_wire::message::{Advised, Message, Remedy};
+use berth_wire::message::{Message, Remedy};
 use berth_wire::network::{Backend, HostReport, Mode, NetworkReport};
 
 use crate::args::{GlobalFlags, Output};
@@ -15,9 +15,9 @@ const MAX_NAMED_CONTAINERS: usize = 20;
 
 /// Runs `berth network check`. Exits with 1 if there is a problem.
 pub(crate) async fn check(global: &GlobalFlags) -> Outcome {
-    let report = engine_client(global)?.advised_network_report(true).await?;
+    let report = engine_client(global)?.network_report(true).await?;
     match global.output {
-        Output::Json => print_line(&serde_json::to_string(&report.document)?)?,
+        Output::Json => print_line(&serde_json::to_string(&report)?)?,
         Output::Text => print(&format_report(&report))?,
     }
     Ok(if report.problems.is_empty() { 0 } else { FAILED })
@@ -35,7 +35,7 @@ pub(crate) fn format_setting(report: &NetworkReport) -> String {
         .map_or_else(|| mode.to_owned(), |range| format!("{mode}, range {range}"))
 }
 
-fn format_report(report: &Advised<NetworkReport>) -> String {
+fn format_report(report: &NetworkReport) -> String {
     let mut text = format!("{}\n", format_setting(report));
     if !report.hosts.is_empty() {
         let header = ["NAME", "BLOCK", "MTU", "TUNNEL", "STATE"];
@@ -68,14 +68,14 @@ fn host_row(host: &HostReport, report: &NetworkReport) -> Vec<String> {
 }
 
 /// Prints the local containers and the problems to standard error.
-pub(crate) fn warn(report: &Advised<NetworkReport>) {
+pub(crate) fn warn(report: &NetworkReport) {
     for line in local_notes(report).into_iter().chain(problems(report)) {
         eprint_line(report_line(line).trim_end());
     }
 }
 
-fn problems(report: &Advised<NetworkReport>) -> impl Iterator<Item = Message> {
-    report.problems.iter().map(|problem| report.message(problem))
+fn problems(report: &NetworkReport) -> impl Iterator<Item = Message> {
+    report.problems.iter().map(|problem| report.remedies.message(problem))
 }
 
 /// Says why other hosts do not reach `subject`, a part of the host's default network.
@@ -120,7 +120,7 @@ mod tests {
 
     #[test]
     fn report_names_hosts_problems_and_local_containers() {
-        assert_eq!(format_report(&Advised::default()), "off\n");
+        assert_eq!(format_report(&NetworkReport::default()), "off\n");
         let report = json!({"mode": "encrypted", "range": "10.56.0.0/13", "problems": ["c: one\nline"], "hosts": [
             {"name": "a", "block": "10.56.4.0/22", "mtu": 1390, "backend": "kernel", "has_explicit_subnet": true},
             {"name": "b", "block": "10.56.8.0/22", "mtu": 1170, "backend": "userspace", "unreachable": ["a"],

@@ -3,7 +3,7 @@
 use berth_wire::clock::at_second;
 use berth_wire::docker::{ContainerSummary, ImageHistoryItem, ImageSummary, PortSummary, SearchResult, SystemInfo};
 use berth_wire::message;
-use berth_wire::message::{Advised, printable};
+use berth_wire::message::printable;
 use berth_wire::{duration, size};
 use comfy_table::{Table, presets};
 
@@ -270,7 +270,7 @@ pub(crate) fn format_table(header: &[&str], lines: impl Iterator<Item = Vec<Stri
 }
 
 /// Formats the engine's system information.
-pub(crate) fn format_info(info: &Advised<SystemInfo>) -> String {
+pub(crate) fn format_info(info: &SystemInfo) -> String {
     let lines = [
         ("Name", info.name.clone()),
         ("ID", info.id.clone()),
@@ -298,7 +298,9 @@ pub(crate) fn format_info(info: &Advised<SystemInfo>) -> String {
         text.push_str(&format!("{name}: {value}\n"));
     }
     for warning in info.warnings.iter().flatten() {
-        let warning = info.message(warning.strip_prefix("WARNING: ").unwrap_or(warning));
+        let warning = info
+            .remedies
+            .message(warning.strip_prefix("WARNING: ").unwrap_or(warning));
         text.push_str(&crate::terminal::laid_out(message!("warning: {}", warning)));
         text.push('\n');
     }

@@ -1,6 +1,5 @@
 //! `berth volume promote`: makes the old copy of a moved volume current again.
 
-use berth_wire::message::Advised;
 use berth_wire::operations::{PromoteOptions, Promoted};
 use serde_json::json;
 
@@ -19,15 +18,20 @@ pub(super) async fn promote(global: &GlobalFlags, name: &str, replace: bool, for
         return Err(Failure::usage(format!("volume {name:?}: expected NAME.moved-ID")));
     }
     let (client, path) = (engine_client(global)?, format!("/berth/copies/{name}/promote"));
-    let promoted: Advised<Promoted> = documents::post(&client, &path, &PromoteOptions { force, replace }).await?;
+    let promoted: Promoted = documents::post(&client, &path, &PromoteOptions { force, replace }).await?;
     if global.output == Output::Json {
-        print_line(&json!(promoted.document).to_string())?;
+        print_line(&json!(promoted).to_string())?;
         return Ok(0);
     }
-    let Promoted { volume, host, notes } = &promoted.document;
+    let Promoted {
+        volume,
+        host,
+        notes,
+        remedies,
+    } = &promoted;
     print_line(&format!("{name} is volume {volume} again, on {host}"))?;
     for note in notes {
-        eprint_message(promoted.message(note));
+        eprint_message(remedies.message(note));
     }
     Ok(0)
 }

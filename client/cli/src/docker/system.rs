@@ -59,13 +59,13 @@ pub(crate) async fn version(global: &GlobalFlags, store: &EtcdClient, args: Info
 }
 
 pub(crate) async fn info(global: &GlobalFlags, args: InfoArgs) -> Outcome {
-    let info = engine_client(global)?.advised_info().await?;
+    let info = engine_client(global)?.info().await?;
     if let Some(template) = &args.template {
-        print_raw(&OutputTemplate::new(template)?.render_object(&info.document)?)?;
+        print_raw(&OutputTemplate::new(template)?.render_object(&info)?)?;
         return Ok(0);
     }
     match global.output {
-        Output::Json => print_line(&serde_json::to_string(&info.document)?)?,
+        Output::Json => print_line(&serde_json::to_string(&info)?)?,
         Output::Text => print(&output::format_info(&info))?,
     }
     Ok(0)

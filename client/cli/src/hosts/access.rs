@@ -12,7 +12,7 @@ use berth_wire::access::Role;
 use berth_wire::clock;
 use berth_wire::cluster::host_prefix;
 use berth_wire::grants::{DOCKER_PORT, Grant, GrantResponse, KEYS_PORT};
-use berth_wire::message::{Advised, shell_word};
+use berth_wire::message::shell_word;
 use berth_wire::operations::Warnings;
 use rcgen::{ExtendedKeyUsagePurpose, KeyPair};
 use serde_json::json;
@@ -49,7 +49,7 @@ fn explain_missing_route(failure: Failure) -> Failure {
 }
 
 async fn revoke(engine: &EngineClient, name: &str, output: Output) -> Result<(), Failure> {
-    let response: Advised<Warnings> = documents::delete(engine, &format!("{GRANTS_PATH}/{name}")).await?;
+    let response: Warnings = documents::delete(engine, &format!("{GRANTS_PATH}/{name}")).await?;
     match output {
         Output::Text => print_line(name)?,
         Output::Json => print_line(&json!({ "revoked": name, "warnings": response.warnings }).to_string())?,
@@ -94,7 +94,7 @@ async fn grant(engine: &EngineClient, args: &GrantArgs, output: Output) -> Resul
             url = shell_word(&format!("{keys}/v2/keys/"))
         ),
     })?;
-    super::print_notes(&response.warnings, &response.remedies);
+    response.warnings.iter().for_each(crate::terminal::eprint_message);
     Ok(())
 }
 
@@ -103,14 +103,14 @@ async fn fill_directory(
     engine: &EngineClient,
     args: &GrantArgs,
     dir: &Path,
-) -> Result<(Grant, String, Advised<GrantResponse>), Failure> {
+) -> Result<(Grant, String, GrantResponse), Failure> {
     let failed = |error: anyhow::Error| Failure::new(FAILED, error);
     let (grant, password) = write_credentials(args, dir).map_err(failed)?;
 
     let hosts = engine.hosts().await.unwrap_or_default();
     let this_host = hosts.iter().find(|row| row.is_own);
     let prefix = this_host.and_then(|row| host_prefix(&row.host));
-    let response: Advised<GrantResponse> = documents::post(engine, GRANTS_PATH, &grant).await?;
+    let response: GrantResponse = documents::post(engine, GRANTS_PATH, &grant).await?;
 
     let env = include_str!("access/env.sh")
         .replace("{fingerprint}", &grant.fingerprint)

@@ -12,7 +12,7 @@ use berth_sdk::{EngineClient, SdkError};
 use berth_wire::backups::repository::{Access, FILE_VARIABLES};
 use berth_wire::backups::{SettingChange, SettingOutcome};
 use berth_wire::message;
-use berth_wire::message::{Advised, MessageError};
+use berth_wire::message::MessageError;
 use berth_wire::text;
 use serde_json::json;
 
@@ -49,7 +49,7 @@ pub(super) async fn set(engine: &EngineClient, flags: &BackupSettingFlags, outpu
     if changes_access && flags.backup_to.as_deref() != Some(SettingChange::OFF) {
         eprint_message("opening the repository on every host");
     }
-    let request = documents::post::<Advised<SettingOutcome>>(engine, "/berth/backups/setting", &change);
+    let request = documents::post::<SettingOutcome>(engine, "/berth/backups/setting", &change);
     // `None` means that the user pressed Ctrl-C, which does not cancel the change.
     let response = tokio::select! {
         response = request => Some(response),
@@ -86,18 +86,18 @@ pub(super) async fn set(engine: &EngineClient, flags: &BackupSettingFlags, outpu
     }
 }
 
-fn show(outcome: &Advised<SettingOutcome>, output: Output) -> Result<(), Failure> {
+fn show(outcome: &SettingOutcome, output: Output) -> Result<(), Failure> {
     let SettingOutcome {
         location,
         is_on,
         keep,
         warnings,
-    } = &outcome.document;
+    } = outcome;
     for warning in warnings {
-        eprint_message(outcome.message(warning));
+        eprint_message(warning);
     }
     print_line(&match output {
-        Output::Json => json!(outcome.document).to_string(),
+        Output::Json => json!(outcome).to_string(),
         Output::Text if *is_on => laid_out(message!(
             "backups go to {location} and stay for {keep}. See them: {}",
             remedies::list_snapshots()

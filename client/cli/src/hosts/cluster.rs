@@ -229,7 +229,7 @@ async fn configure_network(
         None if args.range.is_some() => engine.network_report(probe).await?.mode,
         None => {
             // The report is only informative, so the command succeeds without it.
-            let Ok(Ok(report)) = timeout(NETWORK_REPORT_TIMEOUT, engine.advised_network_report(probe)).await else {
+            let Ok(Ok(report)) = timeout(NETWORK_REPORT_TIMEOUT, engine.network_report(probe)).await else {
                 return Ok(());
             };
             if is_new_cluster && report.mode == Mode::Off {
@@ -244,7 +244,7 @@ async fn configure_network(
     };
 
     let report = engine
-        .advised_set_network(&NetworkSetting {
+        .set_network(&NetworkSetting {
             mode,
             range: args.range,
         })

@@ -1,10 +1,8 @@
 //! `berth access containers`: shows or changes whether containers can use the keys API.
 
 use berth_sdk::EngineClient;
-use berth_wire::message::Advised;
 use berth_wire::operations::{ContainerAccess, ContainerAccessChange};
 
-use super::print_notes;
 use crate::args::{ContainerAccessArgs, Output};
 use crate::documents;
 use crate::exit::Failure;
@@ -13,7 +11,7 @@ use crate::terminal::print_line;
 const PATH: &str = "/berth/access/containers";
 
 pub(super) async fn run(engine: &EngineClient, args: &ContainerAccessArgs, output: Output) -> Result<(), Failure> {
-    let access: Advised<ContainerAccess> = match &args.setting {
+    let access: ContainerAccess = match &args.setting {
         None => documents::get(engine, PATH).await?,
         Some(setting) => {
             let change = ContainerAccessChange {
@@ -25,8 +23,8 @@ pub(super) async fn run(engine: &EngineClient, args: &ContainerAccessArgs, outpu
     };
     match output {
         Output::Text => print_line(if access.enabled { "on" } else { "off" })?,
-        Output::Json => print_line(&serde_json::to_string(&access.document)?)?,
+        Output::Json => print_line(&serde_json::to_string(&access)?)?,
     }
-    print_notes(&access.warnings, &access.remedies);
+    access.warnings.iter().for_each(crate::terminal::eprint_message);
     Ok(())
 }

@@ -10,7 +10,7 @@ use std::time::Duration;
 use berth_sdk::EngineClient;
 use berth_wire::cluster::{Availability, HostDocument, HostRow, MoveRow, PlacementRow, SettingsChange};
 use berth_wire::message;
-use berth_wire::message::{Advised, Message, Remedy};
+use berth_wire::message::{Message, Remedy};
 use berth_wire::operations::RebalancePlan;
 use berth_wire::reasons::Reason;
 use serde::Deserialize as _;
@@ -38,7 +38,7 @@ struct Drain<'a> {
     host: HostDocument,
     moves_volumes: bool,
     /// The placements from before the drain.
-    initial_placements: Vec<Advised<PlacementRow>>,
+    initial_placements: Vec<PlacementRow>,
     /// For how many more restarts it waits.
     restarts_left: usize,
     /// The IDs of the containers and slots whose outcome is known.
@@ -50,7 +50,7 @@ struct Drain<'a> {
 /// Drains a host and follows its containers until each has moved or is known to stay. `--undo` activates it again.
 pub(super) async fn drain(global: &GlobalFlags, args: &DrainArgs) -> Outcome {
     let engine = &engine_client(global)?;
-    let initial_placements = engine.advised_placements(None).await?;
+    let initial_placements = engine.placements(None).await?;
     let hosts = engine.hosts().await?;
     let Some(row) = resolve_host(&hosts, &args.name) else {
         // The daemon knows whether the host or the cluster is missing.
@@ -91,10 +91,10 @@ pub(super) async fn drain(global: &GlobalFlags, args: &DrainArgs) -> Outcome {
     if at_start.problem.is_none()
         && let Some(problem) = &at_end.problem
     {
-        eprint_message(at_end.message(problem));
+        eprint_message(at_end.remedies.message(problem));
     }
     for message in &at_end.remaining {
-        eprint_message(at_end.message(message));
+        eprint_message(at_end.remedies.message(message));
     }
     Ok(if at_end.ended.is_empty() { code } else { FAILED })
 }
@@ -150,8 +150,8 @@ impl Drain<'_> {
         }
 
         let has_volume =
-            |row: &Advised<PlacementRow>| row.host == *name && matches!(row.stays_reason, Some(Reason::Volume { .. }));
-        if self.moves_volumes || !self.engine.advised_placements(None).await?.iter().any(has_volume) {
+            |row: &PlacementRow| row.host == *name && matches!(row.stays_reason, Some(Reason::Volume { .. }));
+        if self.moves_volumes || !self.engine.placements(None).await?.iter().any(has_volume) {
             return Ok(code);
         }
 
@@ -186,10 +186,10 @@ impl Drain<'_> {
 /// Reports the containers and slots that have failed to move, or else whether any still runs on the host.
 async fn report_drain(drain: &Drain<'_>) -> Outcome {
     let name = drain.host.name.as_str();
-    let mut rows = drain.engine.advised_placements(None).await?;
+    let mut rows = drain.engine.placements(None).await?;
     // Find containers that failed to move in the scheduler's placement records, because the host's own list
     // of running containers is stale right after an aborted move.
-    let has_failed = |row: &Advised<PlacementRow>| {
+    let has_failed = |row: &PlacementRow| {
         let is_waiting = !row.waits.is_empty();
         if row.host != name {
             return is_waiting;
@@ -233,11 +233,11 @@ async fn follow_drain(drain: &mut Drain<'_>) -> Result<(), Failure> {
 
         require_quorum(&engine.hosts().await?, QUORUM_GRACE_SECONDS)?;
         sleep(POLL_INTERVAL).await;
-        placements = engine.advised_placements(None).await?;
+        placements = engine.placements(None).await?;
         let drained = drain.host_row().await?;
 
         if drained.settings.availability != Availability::Drain {
-            let has_begun = |row: &&Advised<PlacementRow>| pending.contains_key(&row.id) && row.host != name;
+            let has_begun = |row: &&PlacementRow| pending.contains_key(&row.id) && row.host != name;
             for row in placements.iter().filter(has_begun) {
                 eprint_message(format!(
                     "{} had begun to move, and continues to {}{}",
@@ -255,7 +255,7 @@ async fn follow_drain(drain: &mut Drain<'_>) -> Result<(), Failure> {
                 continue;
             };
             match unmovable_reason(row, &drained).filter(|_| row.host == name) {
-                Some(why) => print_message(message!("{} stays: {}", row.name, row.message(why)))?,
+                Some(why) => print_message(message!("{} stays: {}", row.name, row.remedies.message(why)))?,
                 None if row.host != name && row.is_settled => print_line(&moved_message(row))?,
                 // The caller reports the failure.
                 None if waits_indefinitely(row) => {}
@@ -275,8 +275,8 @@ fn is_leaving(row: &PlacementRow, host: &str) -> bool {
     row.host == host || (!row.is_settled && row.moved_from.as_deref() == Some(host))
 }
 
-fn waiting_message(row: &Advised<PlacementRow>) -> Message {
-    message!("{} {}", row.name, row.message(&row.waits))
+fn waiting_message(row: &PlacementRow) -> Message {
+    message!("{} {}", row.name, row.remedies.message(&row.waits))
 }
 
 fn moved_message(row: &PlacementRow) -> String {
@@ -378,7 +378,7 @@ fn resolve_host<'a>(hosts: &'a [HostRow], reference: &str) -> Option<&'a HostRow
 struct MoveStatusPrinter(String);
 
 impl MoveStatusPrinter {
-    fn report(&mut self, row: &Advised<PlacementRow>) {
+    fn report(&mut self, row: &PlacementRow) {
         if !row.waits.is_empty() && self.0 != row.waits {
             eprint_message(waiting_message(row));
             self.0.clone_from(&row.waits);
@@ -391,10 +391,11 @@ async fn fetch_rebalance_plan(engine: &EngineClient) -> Result<(Vec<MoveRow>, Ve
     let response = engine.get_value("/berth/moves?skipped=1").await?;
     match RebalancePlan::deserialize(&response)? {
         RebalancePlan::Moves(moves) => Ok((moves, Vec::new())),
-        RebalancePlan::Explained { moves, skipped } => {
-            let advice = Advised::<()>::deserialize(&response)?;
-            Ok((moves, skipped.iter().map(|text| advice.message(text)).collect()))
-        }
+        RebalancePlan::Explained {
+            moves,
+            skipped,
+            remedies,
+        } => Ok((moves, skipped.iter().map(|text| remedies.message(text)).collect())),
     }
 }
 
@@ -405,7 +406,7 @@ pub(super) async fn rebalance(global: &GlobalFlags, args: &RebalanceArgs) -> Out
     for skipped in skipped {
         eprint_message(message!("skipped {}", skipped));
     }
-    let rows = engine.advised_placements(None).await?;
+    let rows = engine.placements(None).await?;
 
     if global.output == Output::Json {
         print_line(&serde_json::to_string(&moves)?)?;
@@ -458,7 +459,7 @@ async fn execute_move(engine: &EngineClient, planned: &MoveRow, ids: &[&String])
     engine.order_move(planned).await?;
     let mut progress = MoveStatusPrinter::default();
     let settled = loop {
-        let mut rows = engine.advised_placements(None).await?;
+        let mut rows = engine.placements(None).await?;
         rows.retain(|row| ids.contains(&&row.id));
         let Some(moving) = rows.iter().find(|row| !row.is_settled) else {
             break rows;

@@ -50,7 +50,7 @@ pub(super) async fn set(engine: &EngineClient, request: &HttpsSettingRequest) ->
     }
     let response = documents::submit(engine, https::PATH, request).await;
     response.map_err(new_route_failure)?;
-    let setting = https::fetch(engine).await?.document.setting;
+    let setting = https::fetch(engine).await?.setting;
     if request.acme_directory.is_some() || request.acme_ca.is_some() || request.acme_email.is_some() {
         eprint_message(format!("new certificates come from {}", printable(setting.directory())));
     }

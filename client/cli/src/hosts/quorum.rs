@@ -6,7 +6,7 @@ use berth_sdk::EngineClient;
 use berth_wire::clock::{NANOS_PER_SECOND, render_zulu};
 use berth_wire::duration;
 use berth_wire::message;
-use berth_wire::message::{Advised, Remedy};
+use berth_wire::message::Remedy;
 use berth_wire::operations::{QuorumOrder, Warnings};
 use berth_wire::recovery::QuorumPlan;
 
@@ -20,9 +20,9 @@ const PATH: &str = "/berth/quorum";
 
 /// Restores the quorum with the hosts that still respond. `is_confirmed` skips the question.
 pub(super) async fn restore(engine: &EngineClient, is_confirmed: bool, output: Output) -> Outcome {
-    let plan: Advised<QuorumPlan> = documents::get(engine, PATH).await.map_err(new_route_failure)?;
+    let plan: QuorumPlan = documents::get(engine, PATH).await.map_err(new_route_failure)?;
     if let Some(obstacle) = &plan.obstacle {
-        return Err(Failure::usage(plan.message(obstacle)));
+        return Err(Failure::usage(plan.remedies.message(obstacle)));
     }
     print_losses(&plan);
     if !is_confirmed && !require_confirmation("nothing was changed")? {
@@ -33,14 +33,14 @@ pub(super) async fn restore(engine: &EngineClient, is_confirmed: bool, output: O
     let order = QuorumOrder {
         survivors: plan.survivors.iter().cloned().collect(),
     };
-    let response: Option<Advised<Warnings>> = documents::post(engine, PATH, &order).await?;
+    let response: Option<Warnings> = documents::post(engine, PATH, &order).await?;
     let response = response.unwrap_or_default();
     for warning in &response.warnings {
-        eprint_message(message!("warning: {}", response.message(warning)));
+        eprint_message(message!("warning: {}", response.remedies.message(warning)));
     }
     print_line(&match output {
         Output::Text => "the cluster has quorum again".to_owned(),
-        Output::Json => serde_json::to_string(&plan.document)?,
+        Output::Json => serde_json::to_string(&plan)?,
     })?;
     print_next_steps(&plan);
     Ok(0)

@@ -5,7 +5,7 @@ use std::time::Duration;
 use berth_sdk::{EngineClient, SdkError};
 use berth_wire::clock::render_zulu;
 use berth_wire::message;
-use berth_wire::message::{Advised, Remedy};
+use berth_wire::message::Remedy;
 use berth_wire::recovery::{RecoveryReport, RecoveryRequest};
 use serde::Serialize;
 use serde::de::IgnoredAny;
@@ -48,7 +48,7 @@ pub(super) async fn run(engine: &EngineClient, args: RecoverArgs, output: Output
         .await
         .map_err(new_route_failure)?;
     let response = tokio::select! {
-        response = documents::post::<Advised<RecoveryReport>>(engine, ROUTE, &request) => response,
+        response = documents::post::<RecoveryReport>(engine, ROUTE, &request) => response,
         () = show_progress(engine) => unreachable!("it never ends"),
         _ = tokio::signal::ctrl_c() => {
             eprint_message("the recovery continues on the host: the same command waits for its result");
@@ -66,7 +66,7 @@ pub(super) async fn run(engine: &EngineClient, args: RecoverArgs, output: Output
 
     let token = engine.join_token().await?;
     let probe = false;
-    if let Ok(Ok(network)) = timeout(NETWORK_REPORT_TIMEOUT, engine.advised_network_report(probe)).await {
+    if let Ok(Ok(network)) = timeout(NETWORK_REPORT_TIMEOUT, engine.network_report(probe)).await {
         eprint_message(format!(
             "the cluster network is {}",
             cluster_network::format_setting(&network)
@@ -97,7 +97,7 @@ async fn show_progress(engine: &EngineClient) {
 }
 
 /// Prints what was recovered, and the next steps. `token` lets the other hosts join.
-fn print_report(report: &Advised<RecoveryReport>, token: &str) -> Result<(), Failure> {
+fn print_report(report: &RecoveryReport, token: &str) -> Result<(), Failure> {
     let [hosts, services, volumes] = [&report.old_hosts, &report.services, &report.volumes]
         .map(|names| Vec::from_iter(names.iter().map(String::as_str)).join(", "));
     let time = render_zulu(report.time.saturating_mul(1_000_000_000), false);
@@ -110,7 +110,7 @@ fn print_report(report: &Advised<RecoveryReport>, token: &str) -> Result<(), Fai
     }
     eprint_message("locks, and keys that would expire within a day, were left out");
     for warning in &report.warnings {
-        eprint_message(message!("warning: {}", report.message(warning)));
+        eprint_message(message!("warning: {}", report.remedies.message(warning)));
     }
 
     eprint_message("to add the other hosts, run there:");

@@ -103,7 +103,7 @@ pub(crate) async fn why(global: &GlobalFlags, session: &StoreSession, args: WhyA
     );
 
     // What the engine knows is printed even if the store has not responded.
-    let meaning = meaning(&args.service, &catalog, https.as_deref(), evidence.as_ref().ok());
+    let meaning = meaning(&args.service, &catalog, https.as_ref(), evidence.as_ref().ok());
     let concerning = list.as_ref().map(|list| meaning.select(&list.problems));
     let is_judged = list.is_some_and(|list| list.is_complete);
     if !session.is_json() {
@@ -139,9 +139,9 @@ pub(crate) async fn why(global: &GlobalFlags, session: &StoreSession, args: WhyA
         let output = JsonOutput {
             explanation: &explanation,
             problems: concerning.as_deref(),
-            placement: placements.first().filter(|_| is_unambiguous).map(|row| &row.document),
+            placement: placements.first().filter(|_| is_unambiguous),
             local: local_notes.iter().map(Message::text).collect(),
-            https: https.as_deref().map(HttpsSection::new),
+            https: https.as_ref().map(HttpsSection::new),
         };
         // Going through a `Value` sorts the keys.
         print_line(&serde_json::to_value(output)?.to_string())?;

@@ -9,7 +9,7 @@ use berth_wire::binds::BindRecord;
 use berth_wire::cluster::ServiceState;
 use berth_wire::maps::CollectMap as _;
 use berth_wire::message;
-use berth_wire::message::{Advised, Message, Remedy};
+use berth_wire::message::{Message, Remedy};
 use berth_wire::stacks;
 pub(super) use berth_wire::stacks::StackTask;
 use serde::Deserialize;
@@ -22,10 +22,10 @@ const CRASH_LOOP_SECS: i64 = 120;
 
 /// The services under a stack's name, and what Compose needs to know of the responding host.
 #[derive(Debug, Clone, Default, Deserialize)]
-#[serde(from = "Advised<stacks::StackStatus>")]
+#[serde(from = "stacks::StackStatus")]
 pub struct StackStatus {
     /// Without its services.
-    document: Advised<stacks::StackStatus>,
+    document: stacks::StackStatus,
     pub(super) services: Vec<StackService>,
 }
 
@@ -39,14 +39,14 @@ pub struct StackService {
     remedies: Arc<[Remedy]>,
 }
 
-impl From<Advised<stacks::StackStatus>> for StackStatus {
-    fn from(mut report: Advised<stacks::StackStatus>) -> Self {
-        let remedies = Arc::from(report.remedies.as_slice());
+impl From<stacks::StackStatus> for StackStatus {
+    fn from(mut report: stacks::StackStatus) -> Self {
+        let remedies = Arc::from(&*report.remedies);
         let with_remedies = |document| StackService {
             document,
             remedies: Arc::clone(&remedies),
         };
-        let services = report.document.services.drain(..).map(with_remedies).collect();
+        let services = report.services.drain(..).map(with_remedies).collect();
         Self {
             document: report,
             services,
@@ -92,7 +92,7 @@ impl StackStatus {
     /// A text of the report, with the remedies that it advises.
     #[must_use]
     pub fn message(&self, text: &str) -> Message {
-        self.document.message(text)
+        self.remedies.message(text)
     }
 
     pub(crate) fn asked_host(&self) -> &str {

@@ -9,7 +9,7 @@ use berth_wire::docker::service::ServiceSpec;
 use berth_wire::docker::{ImageConfig, ImageInspect};
 use berth_wire::forecast::{Obstacle, ProjectForecast, ServiceForecast, Workload};
 use berth_wire::message;
-use berth_wire::message::{Advised, Message};
+use berth_wire::message::Message;
 use serde::Deserialize as _;
 
 use super::deploy::has_health_check;
@@ -25,7 +25,7 @@ const MAX_LISTED: usize = 6;
 /// A forecast, with what the files and images add to it.
 #[derive(Debug)]
 pub struct Summary<'a> {
-    forecast: &'a Advised<ProjectForecast>,
+    forecast: &'a ProjectForecast,
     host_count: usize,
     rows: Vec<Row<'a>>,
 }
@@ -43,7 +43,7 @@ impl<'a> Summary<'a> {
     /// Without the `project` that has the decided binds, they are described by the paths in the specs.
     #[must_use]
     pub fn new(
-        forecast: &'a Advised<ProjectForecast>,
+        forecast: &'a ProjectForecast,
         project: Option<&'a Project>,
         images: &'a BTreeMap<String, ImageInspect>,
     ) -> Self {
@@ -155,14 +155,14 @@ impl<'a> Summary<'a> {
         row.service
             .problems
             .iter()
-            .map(|problem| self.forecast.message(problem))
+            .map(|problem| self.forecast.remedies.message(problem))
     }
 
     /// A line that quotes the subjects of `obstacles`, with the commands that the scheduler advises in them.
     fn with_remedies_of(&self, line: String, obstacles: &BTreeSet<Obstacle>) -> Message {
         let mut message = Message::from(line);
         for obstacle in obstacles {
-            message.add_remedies(self.forecast.message(&obstacle.subject).remedies());
+            message.add_remedies(self.forecast.remedies.message(&obstacle.subject).remedies());
         }
         message
     }

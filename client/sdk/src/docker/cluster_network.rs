@@ -3,7 +3,7 @@
 use berth_wire::network::{NetworkReport, NetworkSetting, PathReport};
 use http::Method;
 
-use super::{API_PREFIX, EngineClient, get_call, to_json};
+use super::{API_PREFIX, EngineClient, to_json};
 use crate::error::SdkError;
 use crate::etcd::Query;
 use crate::transport::Call;
@@ -14,7 +14,9 @@ impl EngineClient {
     /// # Errors
     /// If the connection fails or the engine returns an error.
     pub async fn network_report(&self, probe: bool) -> Result<NetworkReport, SdkError> {
-        self.request_json(network_report_call(probe)).await
+        let mut query = Query::new();
+        query.add_optional("probe", probe.then_some(1));
+        self.get("/berth/network", &query).await
     }
 
     /// Sets the cluster network's mode and range, and waits up to 10 s for the hosts to apply them.
@@ -22,7 +24,9 @@ impl EngineClient {
     /// # Errors
     /// Connection or API errors; the message explains why the setting is refused.
     pub async fn set_network(&self, setting: &NetworkSetting) -> Result<NetworkReport, SdkError> {
-        self.request_json(set_network_call(setting)?).await
+        let call = Call::new(Method::POST, format!("{API_PREFIX}/berth/network"));
+        self.request_json(call.body("application/json", to_json(setting)?))
+            .await
     }
 
     /// Explains whether the container `from` reaches the container `to`.
@@ -30,24 +34,9 @@ impl EngineClient {
     /// # Errors
     /// Connection or API errors; 404 if a container is unknown.
     pub async fn network_path(&self, to: &str, from: &str) -> Result<PathReport, SdkError> {
-        self.request_json(network_path_call(to, from)).await
+        let mut query = Query::new();
+        query.add_param("to", to);
+        query.add_param("from", from);
+        self.get("/berth/network/path", &query).await
     }
-}
-
-pub(super) fn network_report_call(probe: bool) -> Call {
-    let mut query = Query::new();
-    query.add_optional("probe", probe.then_some(1));
-    get_call("/berth/network", &query)
-}
-
-pub(super) fn set_network_call(setting: &NetworkSetting) -> Result<Call, SdkError> {
-    let call = Call::new(Method::POST, format!("{API_PREFIX}/berth/network"));
-    Ok(call.body("application/json", to_json(setting)?))
-}
-
-pub(super) fn network_path_call(to: &str, from: &str) -> Call {
-    let mut query = Query::new();
-    query.add_param("to", to);
-    query.add_param("from", from);
-    get_call("/berth/network/path", &query)
 }

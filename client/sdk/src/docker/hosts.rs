@@ -3,17 +3,19 @@
 use berth_wire::cluster::{
     HostDetails, HostRow, JoinRequest, Machine, MoveRow, PlacementRow, SettingsChange, Strategy,
 };
+use berth_wire::message::Message;
 use berth_wire::network::NetworkSetting;
 use http::Method;
+use http::header::{ACCEPT, HeaderValue};
 use serde::Serialize;
 use serde_json::{Value, json};
 
-use super::{API_PREFIX, EngineClient, check_status, percent_encode_name, to_json};
+use super::{API_PREFIX, EngineClient, check_status, get_call, percent_encode_name, to_json};
 use crate::error::SdkError;
 use crate::etcd::Query;
 use crate::transport::Call;
 
-pub(super) const AUTHORITY_PATH: &str = "/berth/authority";
+const AUTHORITY_PATH: &str = "/berth/authority";
 
 impl EngineClient {
     /// Creates a cluster with this host as its first host. Returns the ID from `/swarm/init`.
@@ -72,8 +74,10 @@ impl EngineClient {
     ///
     /// # Errors
     /// If the connection fails or the engine returns an error.
-    pub async fn authority_problem(&self) -> Result<Option<String>, SdkError> {
-        self.get(AUTHORITY_PATH, &Query::new()).await
+    pub async fn authority_problem(&self) -> Result<Option<Message>, SdkError> {
+        let call = get_call(AUTHORITY_PATH, &Query::new());
+        self.request_json(call.header(ACCEPT, HeaderValue::from_static("application/json")))
+            .await
     }
 
     /// Joins the host to a cluster.
@@ -208,7 +212,7 @@ impl EngineClient {
     }
 }
 
-pub(super) fn placements_path(name: Option<&str>) -> String {
+fn placements_path(name: Option<&str>) -> String {
     match name {
         Some(name) => format!("/berth/placements/{}", percent_encode_name(name)),
         None => "/berth/placements".to_owned(),

@@ -310,7 +310,7 @@ fn ipam_config_entry((subnet, gateway, range): &(String, Option<String>, Option<
     entry.into()
 }
 
-pub(super) fn update_call(container: &str, changes: &HostConfig) -> Result<Call, SdkError> {
+fn update_call(container: &str, changes: &HostConfig) -> Result<Call, SdkError> {
     let path = format!("{API_PREFIX}/containers/{}/update", percent_encode_name(container));
     Ok(Call::new(Method::POST, path).body("application/json", to_json(changes)?))
 }

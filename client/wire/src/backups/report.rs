@@ -2,6 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::message::Remedies;
+
 /// The state of all backups.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
@@ -20,6 +22,9 @@ pub struct BackupReport {
     pub excluded: Vec<Exclusion>,
     /// Empty if all is well.
     pub problems: Vec<Problem>,
+    /// The commands that its texts advise.
+    #[serde(skip_serializing_if = "Remedies::is_empty")]
+    pub remedies: Remedies,
 }
 
 impl BackupReport {

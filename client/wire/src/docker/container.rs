@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::{EndpointSettings, HostConfig, NetworkSettings, NetworkingConfig, PathSet, Words};
+use crate::message::Remedies;
 
 document! {
     /// A container's host-independent configuration: the top level of a create request, and `Config` in an
@@ -67,6 +68,9 @@ document! {
     pub struct CreateResponse {
         pub id: String,
         pub warnings: Vec<String>,
+        /// Berth's addition: the commands that the warnings advise.
+        #[serde(rename = "remedies", skip_serializing_if = "Remedies::is_empty")]
+        pub remedies: Remedies,
     }
 
     /// `State` in a container inspect response.
@@ -135,6 +139,9 @@ document! {
         pub mounts: Vec<MountPoint>,
         pub config: ContainerConfig,
         pub network_settings: NetworkSettings,
+        /// Berth's addition: the commands that the state's error advises.
+        #[serde(rename = "remedies", skip_serializing_if = "Remedies::is_empty")]
+        pub remedies: Remedies,
     }
 
     /// The storage driver and layer locations of a container or image.

@@ -97,6 +97,9 @@ document! {
         pub init_binary: String,
         pub security_options: Vec<String>,
         pub warnings: Option<Vec<String>>,
+        /// Berth's addition: the commands that the warnings advise.
+        #[serde(rename = "remedies", skip_serializing_if = "Remedies::is_empty")]
+        pub remedies: Remedies,
     }
 
     /// Available drivers, by type.

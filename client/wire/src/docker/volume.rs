@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use crate::message::Remedies;
+
 document! {
     /// A volume in list and inspect responses.
     pub struct VolumeResource {
@@ -36,6 +38,9 @@ document! {
     pub struct VolumeList {
         pub volumes: Vec<VolumeResource>,
         pub warnings: Option<Vec<String>>,
+        /// Berth's addition: the commands that the warnings advise.
+        #[serde(rename = "remedies", skip_serializing_if = "Remedies::is_empty")]
+        pub remedies: Remedies,
     }
 
     /// The response to a volume prune request.

@@ -76,7 +76,7 @@ impl Remedy {
 }
 
 /// The remedies that a document's texts advise, each once. It is the document's field `remedies`.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Remedies(Vec<Remedy>);
 
@@ -87,13 +87,18 @@ impl Remedies {
         self.0.is_empty()
     }
 
-    /// Adds those of `remedies` that are new, such as those of a part of the document.
+    /// Adds those of `remedies` that are new.
     pub fn add(&mut self, remedies: &[Remedy]) {
         for remedy in remedies {
             if !self.0.contains(remedy) {
                 self.0.push(remedy.clone());
             }
         }
+    }
+
+    /// Takes over those of a part of the document, since a response has all of them at its top level.
+    pub fn take_from(&mut self, part: &mut Self) {
+        self.add(&std::mem::take(part));
     }
 
     /// Keeps a fragment's remedies, and returns its text for a field of the document.
@@ -124,6 +129,13 @@ impl Deref for Remedies {
     fn deref(&self) -> &[Remedy] {
         &self.0
     }
+}
+
+/// Splits messages into two fields of a document: their texts, and the remedies of all.
+pub fn texts_and_remedies(messages: impl IntoIterator<Item = impl Fragment>) -> (Vec<String>, Remedies) {
+    let mut remedies = Remedies::default();
+    let texts = messages.into_iter().map(|message| remedies.record_and_render(message));
+    (texts.collect(), remedies)
 }
 
 #[cfg(test)]

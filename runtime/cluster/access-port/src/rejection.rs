@@ -3,7 +3,7 @@
 use std::io;
 
 use berth_tls::close_lingering;
-use berth_wire::message::{Advised, Message};
+use berth_wire::message::{Message, Remedy};
 use http::{Response, StatusCode};
 use serde::Serialize;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -21,6 +21,8 @@ struct KeysError<'a> {
     error_code: u16,
     message: &'a str,
     cause: &'a str,
+    #[serde(skip_serializing_if = "<[_]>::is_empty")]
+    remedies: &'a [Remedy],
 }
 
 impl Server {
@@ -37,13 +39,11 @@ impl Server {
         }
 
         let body = match message.text().split_once(": ").filter(|_| self.serves_keys) {
-            Some((problem, advice)) => serde_json::to_string(&Advised {
-                document: KeysError {
-                    error_code: v2_code,
-                    message: problem,
-                    cause: advice,
-                },
-                remedies: message.remedies().to_vec(),
+            Some((problem, advice)) => serde_json::to_string(&KeysError {
+                error_code: v2_code,
+                message: problem,
+                cause: advice,
+                remedies: message.remedies(),
             })?,
             None => serde_json::to_string(message)?,
         } + "\n";

@@ -47,7 +47,7 @@ use axum::extract::FromRequestParts;
 use axum::response::{IntoResponse, Response};
 use axum::routing::{delete, get, post};
 use berth_scheduler::report::docker::Filters;
-use berth_wire::message::{Advised, Fragment, Message, Remedy};
+use berth_wire::message::{Fragment, Message};
 use http::request::Parts;
 use http::{HeaderValue, Method, Request, StatusCode, header};
 use serde::de::DeserializeOwned;
@@ -205,35 +205,6 @@ impl IntoResponse for ClusterError {
         });
         (self.status(), document.to_string()).into_response()
     }
-}
-
-/// Builds a response document from the texts of `messages`, and sends their remedies beside it.
-fn with_remedies<T>(
-    messages: impl IntoIterator<Item = impl Fragment>,
-    build: impl FnOnce(Vec<String>) -> T,
-) -> Advised<T> {
-    let mut advice = Advised::from(());
-    let texts = messages
-        .into_iter()
-        .map(|message| advice.record_and_render(message))
-        .collect();
-    advice.with_document(build(texts))
-}
-
-/// Returns a part of a response, and hands its remedies to `whole`, which has them for all its texts.
-fn nest<T>(whole: &mut Advised<()>, part: Advised<T>) -> T {
-    for remedy in part.remedies {
-        whole.record_and_render(remedy);
-    }
-    part.document
-}
-
-/// A text of a report that this host has built, with those of the report's remedies that it advises. Unlike
-/// [`Message::received`], it never looks for commands in the text.
-fn report_message(text: &str, remedies: &[Remedy]) -> Message {
-    let mut message = Message::from(text);
-    message.add_remedies(remedies);
-    message
 }
 
 /// The result of an API handler: the JSON response body, or an error.

@@ -32,7 +32,6 @@ use berth_scheduler::report::https::{https_report, route_reports};
 use berth_scheduler::services::https::ProxyStatus;
 use berth_scheduler::{Scope, State};
 use berth_wire::https::HttpsReport;
-use berth_wire::message::Advised;
 use berth_wire::prometheus::Page;
 use tokio::sync::watch;
 
@@ -144,7 +143,7 @@ impl HttpsAgent {
         self.keys.send_replace(Keys::default());
     }
 
-    pub(crate) fn report(&self, view: &View) -> Advised<HttpsReport> {
+    pub(crate) fn report(&self, view: &View) -> HttpsReport {
         https_report(view, &self.keys.borrow().own, now())
     }
 

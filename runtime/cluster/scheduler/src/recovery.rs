@@ -11,7 +11,7 @@ mod volumes;
 use std::collections::{BTreeMap, BTreeSet};
 
 use berth_wire::cluster::{DIRECTORY, HostDocument};
-use berth_wire::message::Advised;
+use berth_wire::message::Remedies;
 use berth_wire::recovery::RecoveryReport;
 use berth_wire::transaction::Write;
 use serde::Serialize;
@@ -135,7 +135,7 @@ impl Recovery<'_> {
     /// The writes that turn the cluster snapshot's `documents` into the state of a new cluster with one host, and the
     /// report for the operator. Apply them before any host reads the store. Deletions are recursive.
     #[must_use]
-    pub fn plan(&self, documents: &BTreeMap<String, String>) -> (Vec<Write>, Advised<RecoveryReport>) {
+    pub fn plan(&self, documents: &BTreeMap<String, String>) -> (Vec<Write>, RecoveryReport) {
         let old = read_state(documents);
         let mut draft = Draft {
             state: old.clone(),
@@ -161,7 +161,7 @@ impl Recovery<'_> {
             warnings.push(RecoveryCause::MachinesUnmanaged);
         }
 
-        let mut advice = Advised::from(());
+        let mut remedies = Remedies::default();
         let records_with_snapshot = draft
             .state
             .backups
@@ -177,10 +177,11 @@ impl Recovery<'_> {
             volumes: records_with_snapshot.map(|record| record.volume.clone()).collect(),
             warnings: warnings
                 .iter()
-                .map(|warning| advice.record_and_render(warning))
+                .map(|warning| remedies.record_and_render(warning))
                 .collect(),
+            remedies,
         };
-        (draft.writes, advice.with_document(report))
+        (draft.writes, report)
     }
 
     /// Removes the old hosts with all their documents, and adds the new one.

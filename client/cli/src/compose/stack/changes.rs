@@ -5,7 +5,7 @@ use berth_compose::{Volume, remedies};
 use berth_sdk::EngineClient;
 use berth_wire::forecast::{ProjectForecast, SpecChange};
 use berth_wire::message;
-use berth_wire::message::{Advised, Message, MessageError, Remedy};
+use berth_wire::message::{Message, MessageError, Remedies, Remedy};
 use serde_json::json;
 
 use crate::docker::proxies;
@@ -40,15 +40,15 @@ pub(super) fn action_of(change: &SpecChange) -> DeployAction {
 }
 
 /// Texts of a response, each with its remedies.
-fn messages<'a, T>(response: &Advised<T>, texts: impl IntoIterator<Item = &'a String>) -> Vec<Message> {
-    texts.into_iter().map(|text| response.message(text)).collect()
+fn messages<'a>(remedies: &Remedies, texts: impl IntoIterator<Item = &'a String>) -> Vec<Message> {
+    texts.into_iter().map(|text| remedies.message(text)).collect()
 }
 
 /// Completes each service of the forecast's request with its action and its stored `ForceUpdate`.
 pub(super) fn read_changes(
     client: &EngineClient,
     services: Vec<ServicePlan>,
-    forecast: &Advised<ProjectForecast>,
+    forecast: &ProjectForecast,
 ) -> Vec<(ServicePlan, Change)> {
     let mut planned = Vec::new();
     for (mut service, change) in services.into_iter().zip(&forecast.changes) {
@@ -59,8 +59,8 @@ pub(super) fn read_changes(
             is_skipped: is_skipped(change),
             changes: change.changes.clone(),
             hosts: outcome.clone().flat_map(|one| one.hosts.clone()).collect(),
-            problems: messages(forecast, outcome.flat_map(|one| &one.problems)),
-            warnings: messages(forecast, &change.warnings),
+            problems: messages(&forecast.remedies, outcome.flat_map(|one| &one.problems)),
+            warnings: messages(&forecast.remedies, &change.warnings),
         };
         service.set_action(change.action);
         planned.push((service, change));

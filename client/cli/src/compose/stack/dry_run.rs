@@ -48,7 +48,7 @@ pub(in crate::compose) async fn dry_run(request: &Request<'_>, state: &ProjectSt
 
     let project = &prepared.binds.project;
     let mut forecast = prepared.verdict.forecast;
-    for service in &mut forecast.document.placement.services {
+    for service in &mut forecast.placement.services {
         // Hosts fetch an image only once it is deployed.
         service.image_source.clear();
     }

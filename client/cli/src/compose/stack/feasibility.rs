@@ -9,7 +9,7 @@ use berth_sdk::EngineClient;
 use berth_wire::duration::nanoseconds;
 use berth_wire::forecast::{ForecastRequest, ObstacleKind, PlannedService, ProjectForecast, ServiceForecast, Workload};
 use berth_wire::message;
-use berth_wire::message::{Advised, Message};
+use berth_wire::message::Message;
 use serde_json::json;
 
 use super::changes::{action_of, check_service, is_skipped};
@@ -43,7 +43,7 @@ pub(super) struct Proposal<'a> {
 /// What the cluster says of a [`Proposal`].
 #[derive(Default)]
 pub(super) struct Verdict {
-    pub(super) forecast: Advised<ProjectForecast>,
+    pub(super) forecast: ProjectForecast,
     /// The unchanged services that get no host, each with its message. The others are deployed without them.
     pub(super) stuck: BTreeMap<String, Message>,
     /// Why the deploy must not begin.
@@ -184,7 +184,7 @@ impl<'a> Proposal<'a> {
 
     /// A changed service without a host prevents the deploy. An unchanged one is only left out, unless a changed
     /// service would wait for it.
-    pub(super) fn judge(&self, forecast: Advised<ProjectForecast>) -> Verdict {
+    pub(super) fn judge(&self, forecast: ProjectForecast) -> Verdict {
         let mut verdict = Verdict::default();
         let summary = Summary::new(&forecast, Some(self.project), &self.state.images);
 

@@ -6,7 +6,7 @@ use berth_compose::names;
 use berth_compose::stack::{StackService, StackStatus, Target};
 use berth_sdk::{EngineClient, SdkError};
 use berth_wire::message;
-use berth_wire::message::{Advised, Remedy};
+use berth_wire::message::Remedy;
 use berth_wire::order::{BuiltImage, Claim, Command};
 use berth_wire::releases::{ReleaseList, RollbackPlan};
 
@@ -36,7 +36,7 @@ pub(in crate::compose) async fn rollback(
 
     let route_of = |number: u64| format!("{}/{number}", releases::path(project));
     let plan_path = |number: u64| format!("{}/plan", route_of(number));
-    let mut plan: Advised<RollbackPlan> = documents::get(client, &plan_path(number)).await?;
+    let mut plan: RollbackPlan = documents::get(client, &plan_path(number)).await?;
     if is_dry_run {
         return print_plan(project, number, &plan);
     }
@@ -55,7 +55,7 @@ pub(in crate::compose) async fn rollback(
 
     eprint_line(&format!("Returning {project} to release {number}"));
     for warning in &plan.warnings {
-        print_warning(plan.message(warning));
+        print_warning(plan.remedies.message(warning));
     }
 
     let stack = &confirmed_stack_status(client, project).await?;
@@ -98,7 +98,7 @@ fn target(project: &str, requested: Option<u64>, list: &ReleaseList) -> Result<u
 }
 
 /// Prints what a rollback would do. Exits with 1 if a service could not return.
-fn print_plan(project: &str, number: u64, plan: &Advised<RollbackPlan>) -> Outcome {
+fn print_plan(project: &str, number: u64, plan: &RollbackPlan) -> Outcome {
     print_line(&format!("return {project} to release {number}"))?;
     for name in &plan.remove_first {
         print_line(&format!("remove {name}"))?;
@@ -113,10 +113,13 @@ fn print_plan(project: &str, number: u64, plan: &Advised<RollbackPlan>) -> Outco
     }
 
     for warning in &plan.warnings {
-        print_warning(plan.message(warning));
+        print_warning(plan.remedies.message(warning));
     }
     for (name, cause) in &plan.postponed {
-        print_diagnostic(message!("service {name} cannot return: {}", plan.message(cause)));
+        print_diagnostic(message!(
+            "service {name} cannot return: {}",
+            plan.remedies.message(cause)
+        ));
     }
     Ok(if plan.postponed.is_empty() { 0 } else { FAILED })
 }
@@ -137,13 +140,13 @@ fn claim_of(plan: &RollbackPlan) -> Claim {
     claim
 }
 
-fn add_steps(deploy: &mut DeployPlan<'_>, route: &str, plan: &Advised<RollbackPlan>) {
+fn add_steps(deploy: &mut DeployPlan<'_>, route: &str, plan: &RollbackPlan) {
     let DeployPlan { stack, project, .. } = *deploy;
     let named = |names: &[String]| Vec::from_iter(stack.services().filter(|service| names.contains(&service.name)));
     deploy.remove_first = named(&plan.remove_first);
     deploy.remove_last = named(&plan.remove_last);
     for (name, cause) in &plan.postponed {
-        deploy.postponed.insert(name.clone(), plan.message(cause));
+        deploy.postponed.insert(name.clone(), plan.remedies.message(cause));
     }
 
     for service in &plan.services {

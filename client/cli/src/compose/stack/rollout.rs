@@ -8,7 +8,7 @@ use berth_compose::stack::{Rollout, ServiceWrite, StackService, StackStatus};
 use berth_sdk::LogsOptions;
 use berth_wire::maps::CollectMap as _;
 use berth_wire::message;
-use berth_wire::message::{Advised, Message, Remedy, printable, shell_word};
+use berth_wire::message::{Message, Remedies, Remedy, printable, shell_word};
 use berth_wire::releases::ReturnedService;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -41,6 +41,8 @@ struct WrittenService {
     warnings: Option<Vec<String>>,
     #[serde(rename = "KeptVersion")]
     kept_version: Option<u64>,
+    #[serde(default)]
+    remedies: Remedies,
 }
 
 /// A write that the cluster has accepted.
@@ -257,15 +259,18 @@ impl DeployPlan<'_> {
         let body = json!(spec);
         let response = self.client.post_value_with_credentials(&path, &body, login.as_deref());
         let response = response.await.map_err(|error| Message::from(&error))?;
-        let written: Advised<WrittenService> = serde_json::from_value(response).unwrap_or_default();
+        let written: WrittenService = serde_json::from_value(response).unwrap_or_default();
 
         for warning in written.warnings.iter().flatten() {
-            print_diagnostic(message!("warning: service {name}: {}", written.message(warning)));
+            print_diagnostic(message!(
+                "warning: service {name}: {}",
+                written.remedies.message(warning)
+            ));
         }
-        let id = stored.map(|stored| stored.id.clone()).or(written.document.id);
+        let id = stored.map(|stored| stored.id.clone()).or(written.id);
         Ok(Sent {
             id: id.unwrap_or_default(),
-            kept_version: written.document.kept_version,
+            kept_version: written.kept_version,
         })
     }
 

@@ -8,7 +8,7 @@ use berth_compose::stack::StackStatus;
 use berth_sdk::EngineClient;
 use berth_wire::https::{HTTPS_LABEL, HttpsReport};
 use berth_wire::message;
-use berth_wire::message::{Advised, Remedy, printable};
+use berth_wire::message::{Remedy, printable};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::exit::{Failure, error_message};
@@ -69,14 +69,11 @@ pub(in crate::compose) async fn print(client: &EngineClient, services: &BTreeSet
     }
 }
 
-async fn wait_for_certificates(
-    client: &EngineClient,
-    services: &BTreeSet<String>,
-) -> Result<Advised<HttpsReport>, Failure> {
+async fn wait_for_certificates(client: &EngineClient, services: &BTreeSet<String>) -> Result<HttpsReport, Failure> {
     let (started, mut is_announced) = (Instant::now(), false);
     loop {
         let mut report = timeout(POLL_TIMEOUT, https::fetch(client)).await??;
-        report.document.routes.retain(|route| services.contains(&route.service));
+        report.routes.retain(|route| services.contains(&route.service));
 
         let is_pending = report.routes.iter().any(|route| route.is_pending);
         let may_listen_soon = report

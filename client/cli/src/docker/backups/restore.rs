@@ -6,7 +6,7 @@ use std::time::Duration;
 use berth_sdk::EngineClient;
 use berth_wire::backups::check_volume_name;
 use berth_wire::message;
-use berth_wire::message::{Advised, Remedy};
+use berth_wire::message::Remedy;
 use berth_wire::restores::{RestoreOrder, RestorePhase, RestorePlan, RestoreProgress};
 use berth_wire::size;
 use serde::de::IgnoredAny;
@@ -45,13 +45,13 @@ pub(crate) async fn restore(global: &GlobalFlags, args: VolumeRestoreArgs) -> Ou
         is_alone: args.alone,
     };
     let plan = documents::post(&client, "/berth/backups/plans", &order).await;
-    let plan: Advised<RestorePlan> = plan.map_err(new_route_failure)?;
+    let mut plan: RestorePlan = plan.map_err(new_route_failure)?;
 
     for note in &plan.notes {
-        write_stderr(&report_line(plan.message(note)))?;
+        write_stderr(&report_line(plan.remedies.message(note)))?;
     }
     for error in &plan.errors {
-        print_diagnostic(plan.message(error));
+        print_diagnostic(plan.remedies.message(error));
     }
     if plan.restores.is_empty() {
         eprint_message("nothing to restore");
@@ -59,7 +59,6 @@ pub(crate) async fn restore(global: &GlobalFlags, args: VolumeRestoreArgs) -> Ou
         return Ok(FAILED);
     }
 
-    let mut plan = plan.document;
     let mut signals = StopSignals::new()?;
     for restore in &mut plan.restores {
         restore.skips_space_check = args.skip_space_check;
@@ -79,8 +78,7 @@ pub(crate) async fn restore(global: &GlobalFlags, args: VolumeRestoreArgs) -> Ou
     };
 
     if global.output == Output::Json {
-        let restores = Vec::from_iter(results.iter().map(|result| &result.document));
-        print_line(&json!({ "restores": restores, "notes": plan.notes, "errors": plan.errors }).to_string())?;
+        print_line(&json!({ "restores": results, "notes": plan.notes, "errors": plan.errors }).to_string())?;
     } else {
         results.iter().try_for_each(print_result)?;
     }
@@ -104,19 +102,19 @@ async fn cancel(global: &GlobalFlags, client: &EngineClient, name: &str) -> Outc
 }
 
 /// Waits until each restore of the plan has ended, or keeps having an error.
-async fn follow(client: &EngineClient, plan_id: &str) -> Result<Vec<Advised<RestoreProgress>>, Failure> {
+async fn follow(client: &EngineClient, plan_id: &str) -> Result<Vec<RestoreProgress>, Failure> {
     let mut progress = Progress::new(false);
     let mut last_advance = Instant::now();
 
     loop {
-        match documents::get::<Vec<Advised<RestoreProgress>>>(client, &format!("{RESTORES}?plan={plan_id}")).await {
+        match documents::get::<Vec<RestoreProgress>>(client, &format!("{RESTORES}?plan={plan_id}")).await {
             Ok(restores) => {
                 for restore in &restores {
                     progress.set_status(&restore.volumes.join(", "), &describe_phase(restore));
                 }
 
-                let has_ended = |restore: &Advised<RestoreProgress>| restore.phase >= RestorePhase::Done;
-                let is_advancing = |restore: &Advised<RestoreProgress>| !has_ended(restore) && restore.error.is_empty();
+                let has_ended = |restore: &RestoreProgress| restore.phase >= RestorePhase::Done;
+                let is_advancing = |restore: &RestoreProgress| !has_ended(restore) && restore.error.is_empty();
                 if restores.iter().any(is_advancing) {
                     last_advance = Instant::now();
                 } else if restores.iter().all(has_ended) || last_advance.elapsed() > ERROR_TIMEOUT {
@@ -153,10 +151,10 @@ fn describe_phase(restore: &RestoreProgress) -> String {
     }
 }
 
-fn print_result(restore: &Advised<RestoreProgress>) -> io::Result<()> {
+fn print_result(restore: &RestoreProgress) -> io::Result<()> {
     let host = &restore.host;
     let names = restore.volumes.join(", ");
-    let error = restore.message(&restore.error);
+    let error = restore.remedies.message(&restore.error);
     if restore.phase == RestorePhase::Failed {
         print_diagnostic(message!("cannot restore {names} on {host}: {}", error));
     } else if restore.phase < RestorePhase::Done {
@@ -170,7 +168,7 @@ fn print_result(restore: &Advised<RestoreProgress>) -> io::Result<()> {
             print_diagnostic(error);
         }
         if !restore.warning.is_empty() {
-            print_warning(restore.message(&restore.warning));
+            print_warning(restore.remedies.message(&restore.warning));
         }
     }
 

@@ -9,7 +9,7 @@ use berth_wire::backups::{
 };
 use berth_wire::maps::CollectMap as _;
 use berth_wire::message;
-use berth_wire::message::{Advised, Message};
+use berth_wire::message::Message;
 use berth_wire::operations::BackupOrder;
 use berth_wire::{duration, size};
 
@@ -55,61 +55,41 @@ pub(crate) async fn back_up(global: &GlobalFlags, names: Vec<String>) -> Outcome
 }
 
 /// Prints each volume's snapshot or error. Exits with 1 after an error or a warning.
-fn print_results(global: &GlobalFlags, results: &[Advised<SaveStatus>]) -> Outcome {
+fn print_results(global: &GlobalFlags, results: &[SaveStatus]) -> Outcome {
     let mut code = 0;
     for status in results {
-        if let SaveState::Saved(saved) = &status.state
-            && let Some(warning) = &saved.warning
-        {
-            print_diagnostic(message!("{}: {}", label(status), status.message(warning)));
+        if let Some(problem) = status.state.problem() {
+            print_diagnostic(message!("{}: {}", label(status), problem));
             code = FAILED;
         }
 
-        match &status.state {
-            SaveState::Failed { error } => {
-                print_diagnostic(message!("{}: {}", label(status), status.message(error)));
-                code = FAILED;
-            }
-            SaveState::Saved(saved) if global.output != Output::Json => {
-                let pause = saved.pause_ms.filter(|pause| *pause > 0);
-                let pause = pause.map(|pause| format!(", paused for {:?}", Duration::from_millis(pause)));
-                print_line(&format!(
-                    "{}: snapshot {:.8}{}",
-                    label(status),
-                    saved.snapshot,
-                    pause.unwrap_or_default()
-                ))?;
-            }
-            SaveState::Saved(_) | SaveState::Waiting | SaveState::Copying { .. } | SaveState::Uploading { .. } => {}
+        if let SaveState::Saved(saved) = &status.state
+            && global.output != Output::Json
+        {
+            let pause = saved.pause_ms.filter(|pause| *pause > 0);
+            let pause = pause.map(|pause| format!(", paused for {:?}", Duration::from_millis(pause)));
+            print_line(&format!(
+                "{}: snapshot {:.8}{}",
+                label(status),
+                saved.snapshot,
+                pause.unwrap_or_default()
+            ))?;
         }
     }
 
     if global.output == Output::Json {
-        let statuses = Vec::from_iter(results.iter().map(|status| &status.document));
-        print_line(&serde_json::to_string(&statuses)?)?;
+        print_line(&serde_json::to_string(results)?)?;
     }
     Ok(code)
 }
 
 /// Starts a backup, and waits for the result of each volume.
-async fn save(
-    client: &EngineClient,
-    names: &[String],
-    progress: &mut Progress,
-) -> Result<Vec<Advised<SaveStatus>>, Failure> {
+async fn save(client: &EngineClient, names: &[String], progress: &mut Progress) -> Result<Vec<SaveStatus>, Failure> {
     let order = BackupOrder {
         volumes: names.iter().cloned().collect(),
     };
     let response = documents::post(client, "/berth/backups/jobs", &order).await;
-    let Advised {
-        document: ManualBackup { id, volumes },
-        remedies,
-    } = response.map_err(new_route_failure)?;
-    let with_remedies = |document| Advised {
-        document,
-        remedies: remedies.clone(),
-    };
-    let mut volumes = Vec::from_iter(volumes.into_iter().map(with_remedies));
+    let ManualBackup { id, mut volumes, .. } = response.map_err(new_route_failure)?;
     let started = Instant::now();
 
     // The hosts that still have work, with the time of their last response.
@@ -128,7 +108,7 @@ async fn save(
         sleep((started.elapsed() / 50).clamp(POLL_INTERVALS.0, POLL_INTERVALS.1)).await;
         for (host, heard) in &mut last_heard {
             let path = format!("/berth/backups/jobs/{id}/{host}");
-            let (updates, error) = match documents::get::<Vec<Advised<SaveStatus>>>(client, &path).await {
+            let (updates, error) = match documents::get::<Vec<SaveStatus>>(client, &path).await {
                 Ok(updates) => (updates, Message::default()),
                 Err(failure) if failure.engine_status() == Some(503) && heard.elapsed() < SILENCE_TIMEOUT => continue,
                 Err(failure) => match failure.sdk_error() {
@@ -139,13 +119,8 @@ async fn save(
 
             *heard = Instant::now();
             for status in volumes.iter_mut().filter(|status| is_open(status, host)) {
-                if let Some(update) = updates.iter().find(|update| update.volume == status.volume) {
-                    status.document.state = update.state.clone();
-                    status.remedies.clone_from(&update.remedies);
-                } else {
-                    status.document.state = SaveState::failed(error.text());
-                    status.remedies = error.remedies().to_vec();
-                }
+                let update = updates.iter().find(|update| update.volume == status.volume);
+                status.state = update.map_or_else(|| SaveState::failed(&error), |update| update.state.clone());
                 show(progress, status);
             }
         }
@@ -198,7 +173,7 @@ pub(crate) async fn policy(global: &GlobalFlags, args: VolumePolicyArgs) -> Outc
         } else {
             documents::post(&client, &path, &change).await
         };
-        let report: Advised<PolicyReport> = response.map_err(new_route_failure)?;
+        let report: PolicyReport = response.map_err(new_route_failure)?;
 
         if global.output != Output::Json {
             let every = duration::exact(Duration::from_secs(report.policy.every_secs.into()));
@@ -211,9 +186,9 @@ pub(crate) async fn policy(global: &GlobalFlags, args: VolumePolicyArgs) -> Outc
             })?;
         }
         for warning in &report.warnings {
-            print_warning(report.message(warning));
+            print_warning(report.remedies.message(warning));
         }
-        reports.push(report.document);
+        reports.push(report);
     }
 
     if global.output == Output::Json {

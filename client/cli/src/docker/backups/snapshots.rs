@@ -7,7 +7,6 @@ use berth_wire::backups::ForgetOrder;
 use berth_wire::backups::report::{BackupReport, HistoryRow, RowState};
 use berth_wire::clock::{NANOS_PER_SECOND, render_zulu};
 use berth_wire::message;
-use berth_wire::message::Advised;
 use berth_wire::{duration, size};
 use serde::Deserialize as _;
 use serde::de::DeserializeOwned;
@@ -31,14 +30,16 @@ pub(crate) async fn run(global: &GlobalFlags, volume: Option<&str>) -> Outcome {
     }
     // JSON output keeps the fields that the table leaves out.
     let document: Value = fetch(&client, "status").await?;
-    let report = Advised::<BackupReport>::deserialize(&document)?;
+    let report = BackupReport::deserialize(&document)?;
     if global.output == Output::Json {
         print_line(&document.to_string())?;
     } else {
         print_report(&report)?;
     }
     for problem in &report.problems {
-        print_diagnostic(as_single_line(report.message(problem.message().trim_end_matches(' '))));
+        print_diagnostic(as_single_line(
+            report.remedies.message(problem.message().trim_end_matches(' ')),
+        ));
     }
     Ok(if report.problems.is_empty() { 0 } else { FAILED })
 }
@@ -49,7 +50,7 @@ async fn fetch<T: DeserializeOwned>(client: &EngineClient, target: &str) -> Resu
 }
 
 /// Prints a table of the volumes' backups, then the excluded volumes, the errors and the repository.
-fn print_report(report: &Advised<BackupReport>) -> Result<(), Failure> {
+fn print_report(report: &BackupReport) -> Result<(), Failure> {
     let rows = report.rows.iter().map(|row| {
         let age = row.last_success.map(|time| report.time.saturating_sub(time));
         let pause = if row.is_live {
@@ -62,14 +63,17 @@ fn print_report(report: &Advised<BackupReport>) -> Result<(), Failure> {
     });
     print(&format_table(&["VOLUME", "HOST", "LAST", "PAUSE", "STATE"], rows))?;
 
-    let excluded = report.excluded.iter().map(|volume| report.message(&volume.describe()));
+    let excluded = report
+        .excluded
+        .iter()
+        .map(|volume| report.remedies.message(&volume.describe()));
     let mut lines = Vec::from_iter(excluded.map(|volume| message!("not backed up: {}", volume)));
     // The problems explain the other rows.
     let troubled = report
         .rows
         .iter()
         .filter(|row| row.state <= RowState::Off && !row.error.is_empty());
-    lines.extend(troubled.map(|row| message!("{}: {}", row.name, report.message(&row.error))));
+    lines.extend(troubled.map(|row| message!("{}: {}", row.name, report.remedies.message(&row.error))));
     if !report.repository.is_empty() {
         lines.push(message!("repository: {}, keeping {}", report.repository, report.keep));
     }

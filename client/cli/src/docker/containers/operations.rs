@@ -200,9 +200,9 @@ pub(crate) async fn update(global: &GlobalFlags, args: UpdateContainerArgs) -> O
     let request = update_request(&args)?;
     let client = engine_client(global)?;
     let update = async |name: &str| {
-        let response = client.advised_update(name, &request).await?;
+        let response = client.update(name, &request).await?;
         for warning in response.warnings.iter().flatten() {
-            print_warning(response.message(warning));
+            print_warning(warning);
         }
         Ok(())
     };

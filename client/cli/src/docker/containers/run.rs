@@ -80,24 +80,24 @@ async fn create_container(global: &GlobalFlags, args: &RunArgs) -> Result<(Engin
             .await
             .map_err(with_engine_exit_code)?;
     }
-    let created = match client.advised_create(args.name.as_deref(), &request).await {
+    let created = match client.create(args.name.as_deref(), &request).await {
         Err(error) if args.more.pull == "missing" && is_missing_image(&error) => {
             pull_for_create(&client, args.image(), args.more.quiet)
                 .await
                 .map_err(with_engine_exit_code)?;
-            client.advised_create(args.name.as_deref(), &request).await
+            client.create(args.name.as_deref(), &request).await
         }
         created => created,
     };
     let created = created.map_err(engine_failure)?;
 
     for warning in &created.warnings {
-        print_warning(created.message(warning));
+        print_warning(created.remedies.message(warning));
     }
     if let Some(mut file) = cidfile {
         file.write_all(created.id.as_bytes()).map_err(engine_failure)?;
     }
-    Ok((client, created.document))
+    Ok((client, created))
 }
 
 /// Whether the error is a 404 for a missing image; other 404s have different messages.

@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use berth_sdk::EngineClient;
 use berth_wire::leftovers::Leftovers;
-use berth_wire::message::Advised;
 use tokio::time::sleep;
 
 use crate::documents;
@@ -15,16 +14,16 @@ use crate::terminal::{eprint_message, print_warning};
 /// Limits how long moved replicas are watched. A later exit is not reported.
 const MAX_MONITOR_PERIOD: Duration = Duration::from_secs(30);
 
-pub(super) async fn fetch(engine: &EngineClient, host_id: &str) -> Result<Advised<Leftovers>, Failure> {
+pub(super) async fn fetch(engine: &EngineClient, host_id: &str) -> Result<Leftovers, Failure> {
     documents::get(engine, &format!("/berth/drains/{host_id}?leftovers=1")).await
 }
 
 /// Warns about what the slots with the selected names lose by leaving the host.
-pub(super) fn warn(before: &Advised<Leftovers>, is_selected: impl Fn(&String) -> bool) {
+pub(super) fn warn(before: &Leftovers, is_selected: impl Fn(&String) -> bool) {
     let selected = before.losses.iter().filter(|(name, _)| is_selected(name));
     let losses: BTreeSet<&String> = selected.flat_map(|(_, losses)| losses).collect();
     for warning in before.problem.iter().chain(losses) {
-        print_warning(before.message(warning));
+        print_warning(before.remedies.message(warning));
     }
 }
 
@@ -35,12 +34,12 @@ pub(super) async fn monitor(
     host_id: &str,
     before: &Leftovers,
     moved: &[String],
-) -> Result<Advised<Leftovers>, Failure> {
+) -> Result<Leftovers, Failure> {
     sleep(Duration::from_millis(before.monitor_ms).min(MAX_MONITOR_PERIOD)).await;
     let mut after = fetch(engine, host_id).await?;
-    after.document.ended.retain(|id, _| moved.contains(id));
+    after.ended.retain(|id, _| moved.contains(id));
     for message in after.ended.values() {
-        eprint_message(after.message(message));
+        eprint_message(after.remedies.message(message));
     }
     Ok(after)
 }

@@ -2,7 +2,6 @@
 
 use berth_sdk::EngineClient;
 use berth_wire::message;
-use berth_wire::message::Advised;
 use berth_wire::operations::{DrainProgress, MovedVolume, MovingVolumes, StayingVolume};
 use berth_wire::size;
 use serde::Serialize;
@@ -38,9 +37,9 @@ pub(super) async fn order(engine: &EngineClient, host_id: &str) -> Result<(), Fa
 }
 
 /// Reads the progress, and prints the volumes that have moved since the last call.
-pub(super) async fn report_moved(drain: &mut Drain<'_>) -> Result<Advised<DrainProgress>, Failure> {
+pub(super) async fn report_moved(drain: &mut Drain<'_>) -> Result<DrainProgress, Failure> {
     let (path, name) = (format!("/berth/drains/{}", drain.host.id), &drain.host.name);
-    let progress: Advised<DrainProgress> = documents::get(drain.engine, &path).await?;
+    let progress: DrainProgress = documents::get(drain.engine, &path).await?;
     for MovedVolume { volume, to, old_copy } in &progress.moved {
         if drain.old_copies.insert(old_copy.clone()) {
             print_line(&format!(
@@ -60,7 +59,7 @@ pub(super) async fn follow(drain: &mut Drain<'_>) -> Result<bool, Failure> {
         require_progress(&progress, &drain.host.name)?;
         if progress.is_finished {
             for StayingVolume { volume, reason } in &progress.stays {
-                print_message(message!("volume {volume} stays: {}", progress.message(reason)))?;
+                print_message(message!("volume {volume} stays: {}", progress.remedies.message(reason)))?;
             }
             return Ok(progress.stays.is_empty());
         }
@@ -76,7 +75,7 @@ pub(super) async fn follow(drain: &mut Drain<'_>) -> Result<bool, Failure> {
 }
 
 /// Fails if the drain was undone, or its move may wait indefinitely.
-fn require_progress(progress: &Advised<DrainProgress>, host: &str) -> Result<(), Failure> {
+fn require_progress(progress: &DrainProgress, host: &str) -> Result<(), Failure> {
     let moving = progress.moving.as_ref();
     if !progress.is_draining {
         if let Some(moving) = moving.filter(|moving| status(moving).is_none()) {
@@ -92,7 +91,7 @@ fn require_progress(progress: &Advised<DrainProgress>, host: &str) -> Result<(),
         return Err(Failure::usage(message!(
             "{} {}. Its move to {} then continues by itself",
             subject(moving),
-            progress.message(&moving.waits),
+            progress.remedies.message(&moving.waits),
             moving.to
         )));
     }

@@ -79,8 +79,8 @@ impl Machines {
             Remedy::new("eval").shell_syntax(&format!("$(berth machine env {})", shell_word(name)))
         ));
         let probe = true;
-        if let Ok(Ok(mut report)) = timeout(NETWORK_REPORT_TIMEOUT, self.engine.advised_network_report(probe)).await {
-            report.document.hosts.retain(|host| host.id == machine.host);
+        if let Ok(Ok(mut report)) = timeout(NETWORK_REPORT_TIMEOUT, self.engine.network_report(probe)).await {
+            report.hosts.retain(|host| host.id == machine.host);
             cluster_network::warn(&report);
         }
         Ok(())

@@ -6,7 +6,7 @@ use berth_sdk::{Endpoint, EngineClient};
 use berth_wire::causes;
 use berth_wire::docker::ContainerInspect;
 use berth_wire::labels::{COMPOSE_PROJECT_LABEL, STACK_LABEL};
-use berth_wire::message::{Advised, Message, Remedy};
+use berth_wire::message::{Message, Remedies};
 use serde::Serialize;
 use tokio::time::timeout;
 
@@ -32,13 +32,13 @@ pub(super) struct ContainerDiagnosis {
     pub(super) project: Option<String>,
     /// What the engine advises in `reason` and `failure`.
     #[serde(skip)]
-    remedies: Vec<Remedy>,
+    remedies: Remedies,
 }
 
 impl ContainerDiagnosis {
     /// Its reason or failure, with the remedies that it advises.
     pub(super) fn message(&self, text: &str) -> Message {
-        Message::received(text, &self.remedies)
+        self.remedies.message(text)
     }
 }
 
@@ -70,7 +70,7 @@ pub(super) async fn find_container(global: &GlobalFlags, name: &str, is_placed: 
     };
     let engine = (!is_placed || cluster.is_none()).then_some(engine);
     for client in engine.into_iter().chain(cluster) {
-        match timeout(ENGINE_TIMEOUT, client.advised_inspect(name)).await {
+        match timeout(ENGINE_TIMEOUT, client.inspect(name)).await {
             // Ignore a match by ID prefix: a short name such as `db` may also start an unrelated container's ID.
             Ok(Ok(container)) if is_accidental_id_match(&container, name) => {}
             Ok(Ok(container)) => return ContainerLookup::Found(diagnose(&container)),
@@ -93,7 +93,7 @@ fn is_accidental_id_match(container: &ContainerInspect, name: &str) -> bool {
     name.len() < MIN_ID_PREFIX_LEN && container.id.starts_with(name) && container.name.trim_start_matches('/') != name
 }
 
-fn diagnose(container: &Advised<ContainerInspect>) -> ContainerDiagnosis {
+fn diagnose(container: &ContainerInspect) -> ContainerDiagnosis {
     ContainerDiagnosis {
         name: container.name.trim_start_matches('/').to_owned(),
         id: container.id.chars().take(12).collect(),

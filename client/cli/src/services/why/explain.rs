@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddrV4;
 
 use berth_wire::message;
-use berth_wire::message::{Advised, Message};
+use berth_wire::message::{Message, Remedies};
 use berth_wire::network::Cidr;
 use berth_wire::problems::{Problem, Severity};
 use berth_wire::stacks::StackService;
@@ -83,7 +83,7 @@ pub(super) struct Explanation {
     changes: Vec<ChangeLogEntry>,
     /// The changes as people should read them.
     #[serde(skip)]
-    history: Vec<Advised<ChangeLogEntry>>,
+    history: Vec<ShownChange>,
 }
 
 /// Explains why one service instance does or does not appear in service discovery.
@@ -199,22 +199,29 @@ fn unknown_name_reason(evidence: &DiscoveryEvidence) -> String {
     "no service and no container with a port has this name".to_owned()
 }
 
+/// An entry of the log of changes, as people should read it.
+#[derive(Debug)]
+struct ShownChange {
+    change: ChangeLogEntry,
+    /// What its reason advises. Only a task's error advises anything: the log's own reasons may quote a health check.
+    remedies: Remedies,
+}
+
 /// The log calls every registration healthy, even without a check, and does not know how a task has ended.
-fn history(evidence: &DiscoveryEvidence) -> Vec<Advised<ChangeLogEntry>> {
+fn history(evidence: &DiscoveryEvidence) -> Vec<ShownChange> {
     let shown = evidence.changes.iter().take(MAX_SHOWN_CHANGES);
-    let mut changes: Vec<_> = shown.cloned().map(Advised::from).collect();
+    let mut changes = Vec::from_iter(shown.map(|change| ShownChange {
+        change: change.clone(),
+        remedies: Remedies::default(),
+    }));
     let mut seen = BTreeSet::new();
-    for Advised {
-        document: change,
-        remedies,
-    } in &mut changes
-    {
+    for ShownChange { change, remedies } in &mut changes {
         let is_newest = seen.insert(change.id.clone());
         let error = evidence.catalog.error_of(&change.id);
         let is_task = short_name(&change.name, &change.id) != change.name;
         if let Some(error) = error.filter(|_| is_newest) {
             "failed".clone_into(&mut change.state);
-            *remedies = error.remedies().to_vec();
+            *remedies = error.remedies().into();
             change.reason = error.into_text();
         } else if is_task && change.state == STATE_HEALTHY {
             "registered".clone_into(&mut change.state);
@@ -483,20 +490,18 @@ impl Explanation {
         if !self.changes.is_empty() {
             text.push_str("last changes (UTC):\n");
         }
-        for change in &self.history {
+        for ShownChange { change, remedies } in &self.history {
             let ChangeLogEntry {
                 name,
                 host,
                 state,
                 reason,
                 ..
-            } = &change.document;
+            } = change;
             let name = short_name(name, &change.id);
             let between = if reason.is_empty() { "" } else { ": " };
             let time = format_time(&change.time, now);
-            // Only a task's error advises anything. The log's own reasons may quote a health check.
-            let mut reason = Message::from(reason);
-            reason.add_remedies(&change.remedies);
+            let reason = remedies.message(reason);
             text.push_str(&report_line(message!(
                 "  {time} {name} on {host}: {state}{between}{}",
                 reason

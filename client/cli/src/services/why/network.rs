@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use berth_services::announce::{InstanceDocument, STATE_HEALTHY};
 use berth_wire::message;
-use berth_wire::message::{Advised, Message, Remedy};
+use berth_wire::message::{Message, Remedy};
 use berth_wire::network::{HostReport, NetworkReport, PathReport};
 use tokio::time::timeout;
 
@@ -35,13 +35,11 @@ pub(super) async fn explain_path(
 
     let target = target_container(global, &catalog, to, project.as_ref(), instances).await;
     let mut path = match (target, from) {
-        (Ok(to), Ok(from)) => client.advised_network_path(to, from).await?,
-        (Err(problem), _) | (_, Err(problem)) => Advised {
-            remedies: problem.remedies().to_vec(),
-            document: PathReport {
-                reachable: false,
-                message: problem.into_text(),
-            },
+        (Ok(to), Ok(from)) => client.network_path(to, from).await?,
+        (Err(problem), _) | (_, Err(problem)) => PathReport {
+            reachable: false,
+            remedies: problem.remedies().into(),
+            message: problem.into_text(),
         },
     };
 
@@ -49,15 +47,16 @@ pub(super) async fn explain_path(
     let is_mentioned = |instance: &&InstanceDocument| {
         !instance.id.is_empty() && instance.id != to && path.message.contains(&format!(" {}", instance.id))
     };
-    let mut message = path.message(&path.message);
+    let mut message = path.remedies.message(&path.message);
     if let Some(instance) = instances.iter().find(is_mentioned) {
         let name = short_name(&instance.name, &instance.id);
         message = message.replace(&format!(" {}", instance.id), &format!(" {name}"));
     }
-    message.text().clone_into(&mut path.document.message);
+    message.text().clone_into(&mut path.message);
+    path.remedies = message.remedies().into();
 
     match global.output {
-        Output::Json => print_line(&serde_json::to_string(&path.document)?)?,
+        Output::Json => print_line(&serde_json::to_string(&path)?)?,
         Output::Text => print(&report_line(message))?,
     }
     Ok(if path.reachable { 0 } else { FAILED })

@@ -1,7 +1,6 @@
 //! Explains whether clients reach a service at its HTTPS routes.
 
 use berth_wire::https::HttpsReport;
-use berth_wire::message::Advised;
 use berth_wire::stacks::StackService;
 use tokio::time::timeout;
 
@@ -15,7 +14,7 @@ use crate::terminal::report_line;
 const UNREADABLE_STATUSES: [u16; 3] = [400, 414, 431];
 
 /// The report with only the routes of `services`; `None` if they have none, or no cluster responds in time.
-pub(super) async fn fetch_report(global: &GlobalFlags, services: &[&StackService]) -> Option<Advised<HttpsReport>> {
+pub(super) async fn fetch_report(global: &GlobalFlags, services: &[&StackService]) -> Option<HttpsReport> {
     if services.is_empty() {
         return None;
     }
@@ -24,7 +23,7 @@ pub(super) async fn fetch_report(global: &GlobalFlags, services: &[&StackService
         .await
         .ok()?
         .ok()?;
-    let HttpsReport { routes, reasons, .. } = &mut report.document;
+    let HttpsReport { routes, reasons, .. } = &mut report;
     routes.retain(|route| services.iter().any(|service| service.name == route.service));
     reasons.retain(|reason| match &reason.route {
         Some(name) => routes.iter().any(|route| route.route == *name),
@@ -34,7 +33,7 @@ pub(super) async fn fetch_report(global: &GlobalFlags, services: &[&StackService
 }
 
 /// `is_judged` leaves the routes' problems to the list of problems.
-pub(super) fn format_report(report: &Advised<HttpsReport>, is_judged: bool) -> String {
+pub(super) fn format_report(report: &HttpsReport, is_judged: bool) -> String {
     let routes = report.routes.iter().map(|route| report_line(https::describe(route)));
     let problems = if is_judged { Vec::new() } else { https::problems(report) };
     let lines = routes.chain(problems.into_iter().map(report_line));

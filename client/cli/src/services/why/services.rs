@@ -1,7 +1,7 @@
 //! Finds the cluster's services by the names that people know: in full, as in a Compose file, or by a replica.
 
 use berth_wire::message;
-use berth_wire::message::{Advised, Message, Remedy, shell_word};
+use berth_wire::message::{Message, Remedies, shell_word};
 use berth_wire::stacks::{StackService as Service, StackStatus, StackTask as Task};
 use tokio::time::timeout;
 
@@ -19,7 +19,7 @@ const MAX_SUGGESTIONS: usize = 10;
 pub(in crate::services) struct Catalog {
     services: Vec<Service>,
     /// What the texts of those services and their tasks advise.
-    remedies: Vec<Remedy>,
+    remedies: Remedies,
 }
 
 impl Catalog {
@@ -27,18 +27,18 @@ impl Catalog {
     pub(super) fn of(service: Service) -> Self {
         Self {
             services: vec![service],
-            remedies: Vec::new(),
+            remedies: Remedies::default(),
         }
     }
 
     /// It is empty if no cluster responds in time.
     pub(in crate::services) async fn fetch(global: &GlobalFlags) -> Self {
         let request = async {
-            let status: Advised<StackStatus> = documents::get(&engine_client(global).ok()?, "/berth/stacks")
+            let status: StackStatus = documents::get(&engine_client(global).ok()?, "/berth/stacks")
                 .await
                 .ok()?;
             Some(Self {
-                services: status.document.services,
+                services: status.services,
                 remedies: status.remedies,
             })
         };
@@ -51,7 +51,7 @@ impl Catalog {
 
     /// A text of a service or task, with the remedies that it advises.
     pub(super) fn message(&self, text: &str) -> Message {
-        Message::received(text, &self.remedies)
+        self.remedies.message(text)
     }
 
     /// The task with this short ID, and its service.

@@ -12,6 +12,7 @@ use berth_scheduler::grants;
 use berth_wire::access::Identity;
 use berth_wire::grants::{Grant, GrantResponse};
 use berth_wire::message;
+use berth_wire::message::Remedies;
 use berth_wire::operations::Warnings;
 use http::HeaderMap;
 use serde::Deserialize;
@@ -109,7 +110,10 @@ async fn revoke(InCluster(joined): InCluster, Path(name): Path<String>, headers:
                 let target = format!("/berth/certificates/{fingerprints}/warnings?revoked=true");
                 collect_warnings(&joined, &target, 2 * REVOKE_TIMEOUT, UNCONFIRMED_REVOCATION).await
             };
-            return json_response(&Warnings { warnings });
+            return json_response(&Warnings {
+                warnings,
+                remedies: Remedies::default(),
+            });
         }
     }
     Err(change_rejected_error())

@@ -27,7 +27,7 @@ pub(super) async fn report(InCluster(joined): InCluster, Query(query): Query<Rep
     let view = joined.store.confirmed_services_view().await?;
     let mut report = joined.https.report(&view);
     if query.reasons {
-        add_reasons(&joined, &view, &mut report.document).await;
+        add_reasons(&joined, &view, &mut report).await;
     }
     json_response(&report)
 }

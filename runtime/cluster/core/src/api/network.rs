@@ -9,7 +9,6 @@ use axum::extract::Query;
 use berth_scheduler::services::Port;
 use berth_wire::ids::{HostId, ServiceId};
 use berth_wire::maps::CollectMap as _;
-use berth_wire::message::Advised;
 use berth_wire::network::{Cidr, Mode, NetworkReport, NetworkSetting, port_key};
 use serde::Deserialize;
 use tokio::task::JoinSet;
@@ -180,7 +179,7 @@ async fn collect_report(
     joined: &JoinedHost,
     probe: bool,
     is_selected: impl Fn(&HostId) -> bool,
-) -> Result<Advised<NetworkReport>, ClusterError> {
+) -> Result<NetworkReport, ClusterError> {
     joined.store.wait_for_initial_sync().await;
     joined.store.require_synced()?;
     let view = joined.store.snapshot();

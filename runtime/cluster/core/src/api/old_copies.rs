@@ -17,7 +17,7 @@ use berth_wire::clock::parse_rfc3339;
 use berth_wire::ids::{CopyId, HostId};
 use berth_wire::maps::CollectMap as _;
 use berth_wire::message;
-use berth_wire::message::Message;
+use berth_wire::message::{Message, Remedies, texts_and_remedies};
 use berth_wire::operations::Promoted;
 use http::Method;
 use serde::{Deserialize, Serialize};
@@ -26,7 +26,7 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use super::inspections::inspect_on;
-use super::{ApiResult, json_response, parse, with_remedies};
+use super::{ApiResult, json_response, parse};
 use crate::agent::volumes::inspection::InspectionRequest;
 use crate::agent::volumes::run_blocking;
 use crate::cluster::{Cluster, JoinedHost};
@@ -102,11 +102,13 @@ async fn promote(State(cluster): State<Arc<Cluster>>, Path(old_copy): Path<Strin
         notes.extend(record_promotion(&joined, &plan, &copy_id).await);
     }
 
-    json_response(&with_remedies(notes, |notes| Promoted {
+    let (notes, remedies) = texts_and_remedies(notes);
+    json_response(&Promoted {
         host: view.host_name(&plan.host).to_owned(),
         volume: plan.volume,
         notes,
-    }))
+        remedies,
+    })
 }
 
 /// Empty if backups were never on, or the repository cannot be read.
@@ -189,6 +191,7 @@ async fn promote_without_cluster(cluster: &Cluster, old_copy: &str, options: Pro
         volume: volume.to_owned(),
         host: "this host".to_owned(),
         notes,
+        remedies: Remedies::default(),
     })
 }
 

@@ -16,14 +16,13 @@ use berth_wire::https::{HttpsReport, HttpsSetting};
 use berth_wire::ids::{ContainerId, HostId, ServiceId, TaskId, empty_as_none};
 use berth_wire::labels::COMPOSE_PROJECT_LABEL;
 use berth_wire::message;
-use berth_wire::message::{Advised, Message, Remedy};
+use berth_wire::message::{Message, Remedies, Remedy, texts_and_remedies};
 use berth_wire::network::{Mode, NetworkReport};
 use berth_wire::releases::{ReleaseList, ReleaseRow};
 use berth_wire::stacks::StackService;
 use serde::Serialize;
 use serde_json::{Value, json};
 
-use super::report_message;
 use crate::cluster::JoinedHost;
 use crate::identity::machine::now;
 use crate::network::report::{LocalReports, build_report};
@@ -56,6 +55,9 @@ pub(super) struct ContainerOverview<'a> {
     is_unhealthy: bool,
     created: i64,
     ports: Value,
+    /// The commands that `waits` advises.
+    #[serde(skip_serializing_if = "Remedies::is_empty")]
+    pub(super) remedies: Remedies,
 }
 
 #[derive(Debug, Serialize)]
@@ -70,6 +72,9 @@ pub(super) struct StackOverview {
     /// The number of hosts' paths that it writes, which no backup has.
     binds: usize,
     is_protected: bool,
+    /// The commands that the errors of its backups advise.
+    #[serde(skip_serializing_if = "Remedies::is_empty")]
+    pub(super) remedies: Remedies,
 }
 
 #[derive(Debug)]
@@ -126,7 +131,7 @@ impl Overview {
 
     /// One row for each container: first those in the hosts' status reports, then those that the scheduler manages but
     /// no report has.
-    pub(super) fn containers(&self) -> Vec<Advised<ContainerOverview<'_>>> {
+    pub(super) fn containers(&self) -> Vec<ContainerOverview<'_>> {
         let mut rows = Vec::new();
         for host in &self.hosts {
             let listed = self.view.containers_remaining_on(&host.id);
@@ -143,19 +148,20 @@ impl Overview {
             .filter(|(id, _)| !reported_ids.contains(*id));
         rows.extend(unreported.filter_map(|(id, container)| {
             let is_being_placed_or_moved = container.state() != ContainerState::Settled;
-            let mut advice = Advised::from(());
+            let mut remedies = Remedies::default();
             let row = ContainerOverview {
                 id: id.clone(),
                 name: container.name(),
                 host: container.host().filter(|host| self.view.hosts.contains_key(*host)),
                 image: short_image(&container.request.as_ref()?.image.name),
                 state: if is_being_placed_or_moved { "pending" } else { "unknown" },
-                waits: advice.record_and_render(self.wait_reason(container)),
+                waits: remedies.record_and_render(self.wait_reason(container)),
                 is_unhealthy: false,
                 created: 0,
                 ports: json!([]),
+                remedies,
             };
-            Some(advice.with_document(row))
+            Some(row)
         }));
         rows
     }
@@ -167,11 +173,7 @@ impl Overview {
     }
 
     /// The row for a container in a host's report.
-    fn listed_container<'a>(
-        &'a self,
-        host: &'a HostOverview,
-        summary: &'a ContainerSummary,
-    ) -> Advised<ContainerOverview<'a>> {
+    fn listed_container<'a>(&'a self, host: &'a HostOverview, summary: &'a ContainerSummary) -> ContainerOverview<'a> {
         let id = ContainerId::new(&summary.id);
         // This is `None` for a container that the scheduler does not manage.
         let placed = self.view.containers.get(&id);
@@ -194,9 +196,9 @@ impl Overview {
         let short_id = StoredStatus::short_id(&summary.id);
         let fails_health_check = status.is_some_and(|status| status.monitoring.unhealthy.contains(short_id));
 
-        let mut advice = Advised::from(());
-        let wait_reason = advice.record_and_render(placed.and_then(|container| self.wait_reason(container)));
-        advice.with_document(ContainerOverview {
+        let mut remedies = Remedies::default();
+        let wait_reason = remedies.record_and_render(placed.and_then(|container| self.wait_reason(container)));
+        ContainerOverview {
             id,
             name: container_name(summary),
             host: Some(&host.id),
@@ -206,7 +208,8 @@ impl Overview {
             is_unhealthy: state == "running" && fails_health_check,
             created: summary.created,
             ports: json!(summary.ports),
-        })
+            remedies,
+        }
     }
 
     /// Why a container that should run does not.
@@ -223,7 +226,7 @@ impl Overview {
         let first_detail = markers.into_iter().filter_map(|marker| text.find(marker)).min();
         match first_detail {
             Some(start) if !self.shows_details && !is_exit_code(&text[start..]) => {
-                let shown = report_message(text[..start].trim_end(), reason.remedies());
+                let shown = Message::received(text[..start].trim_end(), reason.remedies());
                 message!("{} … (`{command}` has the details)", shown)
             }
             Some(_) | None => reason,
@@ -235,27 +238,24 @@ impl Overview {
         &self,
         command: &str,
         texts: impl Iterator<Item = &'a mut String>,
-        remedies: &mut Vec<Remedy>,
+        remedies: &mut Remedies,
     ) {
-        let mut shown = Advised::from(());
+        let mut shown = Remedies::default();
         for text in texts {
-            *text = shown.record_and_render(self.redact(command, report_message(text, remedies)));
+            *text = shown.record_and_render(self.redact(command, remedies.message(text)));
         }
-        *remedies = shown.remedies;
+        *remedies = shown;
     }
 
     /// The summaries of Docker's services, whether in a stack or not.
-    pub(super) fn stacks(&self) -> Vec<Advised<StackService>> {
+    pub(super) fn stacks(&self) -> Vec<StackService> {
         let mut services = summaries(&self.view, None);
-        for Advised { document, remedies } in &mut services {
-            document.labels.clear();
-            let runs = document
-                .schedule
-                .iter_mut()
-                .flat_map(|schedule| &mut schedule.last_runs);
-            let errors = document.tasks.iter_mut().map(|task| &mut task.error);
+        for service in &mut services {
+            service.labels.clear();
+            let runs = service.schedule.iter_mut().flat_map(|schedule| &mut schedule.last_runs);
+            let errors = service.tasks.iter_mut().map(|task| &mut task.error);
             let errors = errors.chain(runs.map(|run| &mut run.error));
-            self.redact_report(WHY_COMMAND, errors.chain([&mut document.message]), remedies);
+            self.redact_report(WHY_COMMAND, errors.chain([&mut service.message]), &mut service.remedies);
         }
         services
     }
@@ -272,7 +272,7 @@ impl Overview {
     }
 
     /// Each stack with its releases and backups.
-    pub(super) fn stack_overviews(&self) -> Vec<Advised<StackOverview>> {
+    pub(super) fn stack_overviews(&self) -> Vec<StackOverview> {
         let report = self.redact_backups(backup_report(&self.view, now(), self.is_current));
         let services = self.stacks();
         let overviews = by_stack(&services).into_iter().map(|(name, services)| {
@@ -286,18 +286,19 @@ impl Overview {
             let is_shown = |release: &ReleaseRow| release.is_current || Some(release.number) == last;
             releases.releases.retain(is_shown);
 
-            let mut advice = Advised::from(());
+            let mut remedies = Remedies::default();
             for row in &backups {
-                advice.record_and_render(report_message(&row.error, &report.remedies));
+                remedies.record_and_render(report.remedies.message(&row.error));
             }
-            advice.with_document(StackOverview {
+            StackOverview {
                 name: name.to_owned(),
                 releases,
                 volumes,
                 backups,
                 binds,
                 is_protected: self.view.services.protections.contains_key(name),
-            })
+                remedies,
+            }
         });
         overviews.collect()
     }
@@ -331,30 +332,30 @@ impl Overview {
     }
 
     /// The cluster network as the hosts have published it; `None` while it is off.
-    pub(super) fn network(&self) -> Option<Advised<NetworkReport>> {
-        let mut advised = build_report(&self.view, &LocalReports::new());
-        let report = &mut advised.document;
+    pub(super) fn network(&self) -> Option<NetworkReport> {
+        let mut report = build_report(&self.view, &LocalReports::new());
         // Lost hosts are reported on their own.
         report.forget_lost_hosts();
 
         let of_hosts = report.hosts.iter_mut().filter_map(|host| host.problem.as_mut());
         let texts = report.problems.iter_mut().chain(of_hosts);
-        self.redact_report("berth network check", texts, &mut advised.remedies);
-        (advised.mode != Mode::Off).then_some(advised)
+        self.redact_report("berth network check", texts, &mut report.remedies);
+        (report.mode != Mode::Off).then_some(report)
     }
 
-    pub(super) fn backups(&self) -> Advised<BackupReport> {
+    pub(super) fn backups(&self) -> BackupReport {
         let report = backup_report(&self.view, now(), self.is_current);
         self.redact_backups(with_excluded(report, &self.view))
     }
 
-    fn redact_backups(&self, mut report: Advised<BackupReport>) -> Advised<BackupReport> {
+    fn redact_backups(&self, mut report: BackupReport) -> BackupReport {
         if self.shows_details {
             return report;
         }
-        let replacement =
-            report.record_and_render(message!("for the details: {}", Remedy::new("berth volume snapshots")));
-        report.document.redact(&replacement);
+        let replacement = report
+            .remedies
+            .record_and_render(message!("for the details: {}", Remedy::new("berth volume snapshots")));
+        report.redact(&replacement);
 
         // The remedies of the replaced texts must go with them.
         let errors = report.rows.iter().map(|row| &row.error);
@@ -363,22 +364,20 @@ impl Overview {
             .iter()
             .flat_map(|problem| [&problem.text, &problem.cause]);
         let reasons = report.excluded.iter().map(|exclusion| &exclusion.reason);
-        let mut shown = Advised::from(());
-        for text in errors.chain(problems).chain(reasons) {
-            shown.record_and_render(report_message(text, &report.remedies));
-        }
-        shown.with_document(report.document)
+        let texts = errors.chain(problems).chain(reasons);
+        let (_, remedies) = texts_and_remedies(texts.map(|text| report.remedies.message(text)));
+        BackupReport { remedies, ..report }
     }
 
     /// The state of the routes. The setting is a detail.
-    pub(super) fn https(&self, joined: &JoinedHost) -> Advised<HttpsReport> {
+    pub(super) fn https(&self, joined: &JoinedHost) -> HttpsReport {
         let mut report = joined.https.report(&self.view);
-        let of_routes = report.document.routes.iter_mut();
+        let of_routes = report.routes.iter_mut();
         let texts = of_routes.flat_map(|route| route.problem.iter_mut().chain([&mut route.certificate]));
-        let texts = texts.chain(&mut report.document.problems);
+        let texts = texts.chain(&mut report.problems);
         self.redact_report("berth https", texts, &mut report.remedies);
         if !self.shows_details {
-            report.document.setting = HttpsSetting::default();
+            report.setting = HttpsSetting::default();
         }
         report
     }
@@ -403,7 +402,7 @@ impl Overview {
     }
 }
 
-fn by_stack(services: &[Advised<StackService>]) -> BTreeMap<&str, Vec<&StackService>> {
+fn by_stack(services: &[StackService]) -> BTreeMap<&str, Vec<&StackService>> {
     let mut stacks: BTreeMap<&str, Vec<&StackService>> = BTreeMap::new();
     for service in services.iter().filter(|service| !service.stack.is_empty()) {
         stacks.entry(service.stack.as_str()).or_default().push(service);

@@ -15,7 +15,7 @@ use berth_scheduler::{StoredHostSettings, keys, propose_rebalance, submit_move_o
 use berth_sdk::{GetOptions, SetOptions};
 use berth_wire::cluster::{Availability, HostRow, MoveRow, Strategy};
 use berth_wire::ids::HostId;
-use berth_wire::message::Advised;
+use berth_wire::message::texts_and_remedies;
 use berth_wire::operations::RebalancePlan;
 use berth_wire::transaction::{SetWrite, Transaction, Write};
 use serde::Deserialize;
@@ -23,7 +23,7 @@ use serde_json::json;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use super::{ApiResult, BoolQueryParam, InCluster, json_response, parse, with_remedies};
+use super::{ApiResult, BoolQueryParam, InCluster, json_response, parse};
 use crate::cluster::Cluster;
 use crate::error::ClusterError;
 use crate::identity::ca::labelled_access_names;
@@ -186,7 +186,7 @@ pub(super) async fn get_placements(State(cluster): State<Arc<Cluster>>, name: Op
 
     // Add what the scheduler does not know: the store's troubles, and which hosts its majority depends on.
     let hosts = joined.host_rows_with_voter_status().await;
-    for Advised { document: row, .. } in &mut rows {
+    for row in &mut rows {
         row.reasons.extend(joined.store.warnings(&view, &joined.identity.id));
         if row.fails_over && !has_majority_without(&hosts, &row.host) {
             row.fails_over = false;
@@ -232,11 +232,12 @@ pub(super) async fn plan_moves(InCluster(joined): InCluster, Query(query): Query
     let mut moves = propose_rebalance(&state);
     moves.extend(propose_moves(&state));
     if query.skipped.0 {
-        let skipped = skipped_by_rebalance(&state);
-        return json_response(&with_remedies(skipped, |skipped| RebalancePlan::Explained {
+        let (skipped, remedies) = texts_and_remedies(skipped_by_rebalance(&state));
+        return json_response(&RebalancePlan::Explained {
             moves,
             skipped,
-        }));
+            remedies,
+        });
     }
     json_response(&RebalancePlan::Moves(moves))
 }

@@ -4,9 +4,10 @@ use std::sync::Arc;
 
 use axum::body::Bytes;
 use axum::extract::State;
+use berth_wire::message::texts_and_remedies;
 use berth_wire::operations::{QuorumOrder, Warnings};
 
-use super::{ApiResult, InCluster, json_response, parse, with_remedies};
+use super::{ApiResult, InCluster, json_response, parse};
 use crate::cluster::Cluster;
 
 pub(super) async fn plan(State(cluster): State<Arc<Cluster>>, InCluster(joined): InCluster) -> ApiResult {
@@ -23,5 +24,6 @@ pub(super) async fn restore(
     if warnings.is_empty() {
         return json_response(&());
     }
-    json_response(&with_remedies(warnings, |warnings| Warnings { warnings }))
+    let (warnings, remedies) = texts_and_remedies(warnings);
+    json_response(&Warnings { warnings, remedies })
 }

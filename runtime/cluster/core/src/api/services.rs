@@ -27,17 +27,17 @@ use berth_wire::forecast::MAX_REQUEST_BYTES;
 use berth_wire::ids::{HostId, ServiceId};
 use berth_wire::labels::known;
 use berth_wire::maps::CollectMap as _;
-use berth_wire::message::Message;
+use berth_wire::message::{Message, Remedies, texts_and_remedies};
 use berth_wire::order::{KeptService, PINS_LABEL, Pins, Ticket};
 use berth_wire::transaction::Transaction;
 use http::{HeaderMap, StatusCode};
-use serde::Deserialize;
-use serde_json::{Value, json};
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
 
 use self::image::{Images, Pull, TaskPort};
 use super::network::taken_port_warnings;
 use super::order::{Numbered, settle_overtaken};
-use super::{ApiResult, BoolQueryParam, InCluster, json_response, parse, parse_filters, with_remedies};
+use super::{ApiResult, BoolQueryParam, InCluster, json_response, parse, parse_filters};
 use crate::agent::images::familiar_name;
 use crate::cluster::{Cluster, JoinedHost};
 use crate::error::ClusterError;
@@ -179,8 +179,29 @@ async fn create(
         Deployed::Written(warnings) => warnings,
         Deployed::Kept(service) => return Ok((StatusCode::OK, json_response(&service)?)),
     };
-    let response = with_remedies(warnings, |warnings| json!({ "ID": id, "Warnings": warnings }));
-    Ok((StatusCode::CREATED, json_response(&response)?))
+    Ok((
+        StatusCode::CREATED,
+        json_response(&WrittenService::new(Some(&id), warnings))?,
+    ))
+}
+
+/// The response to the creation or update of a service.
+#[derive(Serialize)]
+struct WrittenService<'a> {
+    /// Only for a new service.
+    #[serde(rename = "ID", skip_serializing_if = "Option::is_none")]
+    id: Option<&'a ServiceId>,
+    #[serde(rename = "Warnings")]
+    warnings: Vec<String>,
+    #[serde(skip_serializing_if = "Remedies::is_empty")]
+    remedies: Remedies,
+}
+
+impl<'a> WrittenService<'a> {
+    fn new(id: Option<&'a ServiceId>, warnings: Vec<Message>) -> Self {
+        let (warnings, remedies) = texts_and_remedies(warnings);
+        Self { id, warnings, remedies }
+    }
 }
 
 #[derive(Debug, Deserialize)]
@@ -219,7 +240,7 @@ async fn update(
             )));
         }
     };
-    json_response(&with_remedies(warnings, |warnings| json!({ "Warnings": warnings })))
+    json_response(&WrittenService::new(None, warnings))
 }
 
 async fn remove(

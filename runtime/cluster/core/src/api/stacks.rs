@@ -7,11 +7,11 @@ use axum::extract::{Path, Query};
 use axum::routing::get;
 use berth_scheduler::report::stacks;
 use berth_scheduler::services::binds::current_record;
-use berth_wire::message::Advised;
+use berth_wire::message::Remedies;
 use berth_wire::stacks::StackStatus;
 use serde::Deserialize;
 
-use super::{ApiResult, BoolQueryParam, InCluster, json_response, nest};
+use super::{ApiResult, BoolQueryParam, InCluster, json_response};
 use crate::cluster::{Cluster, JoinedHost};
 
 pub(super) fn routes() -> Router<Arc<Cluster>> {
@@ -65,8 +65,12 @@ async fn describe(joined: &JoinedHost, stack: Option<&str>, query: &SocketQuery)
     let protected = view.services.protections.keys();
     let protected = protected.filter(|project| stack.is_none_or(|name| name == project.as_str()));
 
-    let mut advice = Advised::from(());
-    let services = stacks::summaries(&view, stack).into_iter();
+    let mut remedies = Remedies::default();
+    let mut services = stacks::summaries(&view, stack);
+    for service in &mut services {
+        remedies.take_from(&mut service.remedies);
+    }
+
     let status = StackStatus {
         host_id: joined.identity.id.to_string(),
         former_host_ids: former_ids.map(str::to_owned).collect(),
@@ -76,7 +80,8 @@ async fn describe(joined: &JoinedHost, stack: Option<&str>, query: &SocketQuery)
         binds: stack
             .filter(|_| !query.quorum.0)
             .map(|name| current_record(&view, name)),
-        services: services.map(|service| nest(&mut advice, service)).collect(),
+        services,
+        remedies,
     };
-    json_response(&advice.with_document(status))
+    json_response(&status)
 }

@@ -7,7 +7,7 @@ use axum::extract::{Query, State};
 use berth_scheduler::StoredHostSettings;
 use berth_wire::cluster::Availability;
 use berth_wire::message;
-use berth_wire::message::{Advised, Fragment, Message};
+use berth_wire::message::{Fragment, Message, Remedies, texts_and_remedies};
 use berth_wire::network::NetworkSetting;
 use berth_wire::operations::MembershipNotes;
 use http::{HeaderMap, header};
@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 
 use super::node_filters::{MANAGER, role};
 use super::swarm_options::{SwarmRequest, address_pool, check_host, check_spec, effective_spec, unsupported};
-use super::{ApiResult, BoolQueryParam, InCluster, json_response, parse, with_remedies};
+use super::{ApiResult, BoolQueryParam, InCluster, json_response, parse};
 use crate::cluster::{Cluster, JoinedHost};
 use crate::error::ClusterError;
 use crate::identity::local_host::CA_CERT_FILE;
@@ -34,28 +34,31 @@ impl Cluster {
             .map(|(id, host)| json!({ "NodeID": id, "Addr": host_port(&host.address, host.port) }))
             .collect();
 
-        let mut advice = Advised::from(());
-        let error = advice.record_and_render(joined.store.require_synced().err());
+        let mut remedies = Remedies::default();
+        let error = remedies.record_and_render(joined.store.require_synced().err());
         let mut warnings = Vec::new();
         warnings.extend(
             store_flags::conflicts(&view)
                 .iter()
-                .map(|conflict| advice.record_and_render(conflict)),
+                .map(|conflict| remedies.record_and_render(conflict)),
         );
-        warnings.extend(berth_scheduler::budget::warning(&view).map(|warning| advice.record_and_render(warning)));
+        warnings.extend(berth_scheduler::budget::warning(&view).map(|warning| remedies.record_and_render(warning)));
         for warning in joined.store.warnings(&view, &joined.identity.id) {
-            warnings.push(advice.record_and_render(warning));
+            warnings.push(remedies.record_and_render(warning));
         }
         warnings.extend_from_slice(&joined.monitor.ignored_options.borrow());
 
-        let section = json!({
+        let mut section = json!({
             "NodeID": joined.identity.id, "NodeAddr": joined.identity.local_config().address,
             // `ControlAvailable` is true even on a worker, because every host serves the whole API.
             "LocalNodeState": "active", "ControlAvailable": true, "Error": error,
             "Nodes": view.hosts.len(), "Managers": managers.len(), "RemoteManagers": managers,
             "Cluster": cluster_document(), "Warnings": warnings,
         });
-        Some(json!(advice.with_document(section)))
+        if !remedies.is_empty() {
+            section["remedies"] = json!(remedies);
+        }
+        Some(section)
     }
 }
 
@@ -171,7 +174,8 @@ pub(super) fn notes_response(mut notes: Vec<Message>, warnings: &[impl Fragment]
         tracing::warn!("{}", warning.text());
         notes.push(message!("warning: {}", warning));
     }
-    json_response(&with_remedies(notes, |notes| MembershipNotes { notes }))
+    let (notes, remedies) = texts_and_remedies(notes);
+    json_response(&MembershipNotes { notes, remedies })
 }
 
 /// The response of `GET /swarm`.

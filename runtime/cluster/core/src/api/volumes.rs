@@ -12,7 +12,6 @@ use berth_scheduler::volumes::original_name;
 use berth_wire::cluster::HostDetails;
 use berth_wire::ids::HostId;
 use berth_wire::leftovers::Leftovers;
-use berth_wire::message::Advised;
 use serde::Deserialize;
 
 use super::inspections::inspect_on;
@@ -53,7 +52,7 @@ async fn inspect(
 }
 
 /// Reports what is still on a host that is being drained. If its engine does not respond, its last report stands in.
-async fn find_leftovers(joined: &JoinedHost, host: &HostId) -> Advised<Leftovers> {
+async fn find_leftovers(joined: &JoinedHost, host: &HostId) -> Leftovers {
     // Only the engine lists anonymous volumes.
     let engine = joined.engines.for_host(host);
     let (listed, containers) = tokio::join!(engine.volume_names(), engine.containers());
@@ -68,13 +67,13 @@ async fn find_leftovers(joined: &JoinedHost, host: &HostId) -> Advised<Leftovers
     let request = InspectionRequest::of_disks(old_copies.cloned());
     for (name, found) in inspect_on(joined, host, &request).await {
         if let Some(warning) = found.disk_kept(&name, view.host_name(host)) {
-            let text = report.record_and_render(warning);
-            report.document.remaining.push(text);
+            let text = report.remedies.record_and_render(warning);
+            report.remaining.push(text);
         }
     }
 
     if is_cut_off && has_full_disk(joined, host).await {
-        report.document.problem = Some(format!(
+        report.problem = Some(format!(
             "the disk of {} is full, so it cannot use the cluster's store, and no volume can leave it: free some space \
              there, and repeat the command",
             view.host_name(host)

@@ -15,7 +15,7 @@ use berth_wire::cluster::PlacementRow;
 use berth_wire::docker::{ContainerInspect, ContainerStats};
 use berth_wire::https::RouteReport;
 use berth_wire::ids::{ContainerId, HostId, TaskId};
-use berth_wire::message::{Advised, Message};
+use berth_wire::message::{Message, Remedies};
 use berth_wire::network::NetworkReport;
 use berth_wire::problems::{Problem, ProblemKind, ProblemList, Severity, SubjectKind};
 use http::Request;
@@ -26,7 +26,7 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use super::overview::{ContainerOverview, HostOverview, Overview, WHY_COMMAND};
-use super::{ApiResult, json_response, nest};
+use super::{ApiResult, json_response};
 use crate::cluster::problems::logs::demultiplex;
 use crate::cluster::{Cluster, JoinedHost};
 use crate::error::ClusterError;
@@ -192,11 +192,15 @@ struct Summary<'a> {
     routes: &'a [RouteReport],
     #[serde(skip_serializing_if = "Option::is_none")]
     network: Option<NetworkReport>,
+    /// The commands that the texts of all its parts advise.
+    #[serde(skip_serializing_if = "Remedies::is_empty")]
+    remedies: Remedies,
 }
 
 /// The response at `containers/ID`.
 #[derive(Serialize)]
 struct ContainerDetails<'a> {
+    /// Its `remedies` are those of all texts here.
     #[serde(flatten)]
     row: ContainerOverview<'a>,
     /// Why the container does not work.
@@ -207,8 +211,12 @@ struct ContainerDetails<'a> {
 }
 
 fn summary(joined: &JoinedHost, overview: &Overview, problem_list: &ProblemList) -> Value {
-    let mut advice = Advised::from(());
-    let https = nest(&mut advice, overview.https(joined));
+    let mut https = overview.https(joined);
+    let mut network = overview.network();
+    let mut remedies = std::mem::take(&mut https.remedies);
+    if let Some(network) = &mut network {
+        remedies.take_from(&mut network.remedies);
+    }
 
     let summary = Summary {
         is_current: overview.is_current,
@@ -219,9 +227,10 @@ fn summary(joined: &JoinedHost, overview: &Overview, problem_list: &ProblemList)
         services: overview.services(),
         has_stacks: overview.view.services.live().next().is_some(),
         routes: &https.routes,
-        network: overview.network().map(|network| nest(&mut advice, network)),
+        network,
+        remedies,
     };
-    json!(advice.with_document(summary))
+    json!(summary)
 }
 
 /// The names of the services that do not serve. The list alone does not say that of those that a problem affects.
@@ -280,7 +289,7 @@ fn running_tasks_by_host(overview: &Overview, service_name: &str) -> Option<BTre
         .stacks()
         .into_iter()
         .find(|service| service.name == service_name)?;
-    let tasks = service.document.tasks.into_iter().filter_map(|task| {
+    let tasks = service.tasks.into_iter().filter_map(|task| {
         let host = HostId::from_field(&task.host_id)?;
         let is_running = matches!(task.state.as_str(), "starting" | "running") && overview.view.is_host_ready(&host);
         is_running.then(|| (host, TaskId::new(&task.id)))
@@ -333,28 +342,28 @@ async fn container_details(joined: &JoinedHost, overview: &Overview, id: &Contai
     let active = overview.view.containers.get(id).and_then(Container::active_host);
     let mut rows = overview.containers();
     rows.retain(|row| row.id == *id);
-    let row = rows
+    let mut row = rows
         .into_iter()
         .max_by_key(|row| active.is_some() && row.host == active)?;
 
     let cause = failure_cause(joined, overview, &row).await;
     let mut placement = explain_placement(&overview.view, id);
-    if let Some(Advised { document, remedies }) = &mut placement {
+    if let Some(placement) = &mut placement {
         // The page shows only the texts. Their values would repeat what is withheld of those.
-        (document.volume, document.left_data) = (None, None);
-        (document.waits_reason, document.stays_reason) = (None, None);
-        let texts = [&mut document.fail_over, &mut document.waits, &mut document.stays];
-        overview.redact_report(WHY_COMMAND, texts.into_iter().chain(&mut document.reasons), remedies);
+        (placement.volume, placement.left_data) = (None, None);
+        (placement.waits_reason, placement.stays_reason) = (None, None);
+        let texts = [&mut placement.fail_over, &mut placement.waits, &mut placement.stays];
+        let texts = texts.into_iter().chain(&mut placement.reasons);
+        overview.redact_report(WHY_COMMAND, texts, &mut placement.remedies);
+        row.remedies.take_from(&mut placement.remedies);
     }
 
-    let mut advice = Advised::from(());
-    let details = ContainerDetails {
-        row: nest(&mut advice, row),
-        cause: cause.map(|cause| advice.record_and_render(overview.redact(WHY_COMMAND, cause))),
-        placement: placement.map(|placement| nest(&mut advice, placement)),
+    Some(json!(ContainerDetails {
+        cause: cause.map(|cause| row.remedies.record_and_render(overview.redact(WHY_COMMAND, cause))),
+        row,
+        placement,
         moves: overview.moves(id),
-    };
-    Some(json!(advice.with_document(details)))
+    }))
 }
 
 /// Why a container does not work. The store has that for an ended task, and for any other only its engine.
@@ -369,8 +378,8 @@ async fn failure_cause(joined: &JoinedHost, overview: &Overview, row: &Container
     }
     let target = format!("/containers/{}/json", row.id);
     let response = joined.engines.get(row.host?, &target, INSPECT_TIMEOUT).await.ok()?;
-    let inspected: Advised<ContainerInspect> = response.error_for_status().ok()?.json().ok()?;
-    berth_wire::causes::describe(&inspected.state).map(|cause| inspected.message(&cause))
+    let inspected: ContainerInspect = response.error_for_status().ok()?.json().ok()?;
+    berth_wire::causes::describe(&inspected.state).map(|cause| inspected.remedies.message(&cause))
 }
 
 async fn read_log(joined: &JoinedHost, host: &HostId, reference: &str, since: &str) -> Option<(&'static str, Vec<u8>)> {

@@ -16,7 +16,7 @@ use berth_volumes::pause::wait_at;
 use berth_volumes::restic::{Progress, Restic};
 use berth_wire::cluster::HostDocument;
 use berth_wire::message;
-use berth_wire::message::{Advised, Message, Remedy};
+use berth_wire::message::{Message, Remedy};
 use berth_wire::recovery::{RecoveryReport, RecoveryRequest};
 use serde_json::json;
 use tokio::net::TcpListener;
@@ -53,7 +53,7 @@ struct Preparation<'a> {
 
 impl Cluster {
     /// Makes this host the first of a cluster with the state of a snapshot.
-    pub(crate) async fn recover(&self, request: &RecoveryRequest) -> Result<Advised<RecoveryReport>, ClusterError> {
+    pub(crate) async fn recover(&self, request: &RecoveryRequest) -> Result<RecoveryReport, ClusterError> {
         let _guard = self.change_lock.lock().await;
         if self.joined().is_some() {
             return self.unconfirmed_report(request).ok_or_else(|| {
@@ -71,8 +71,8 @@ impl Cluster {
         recovered.inspect_err(|error| tracing::warn!(reason = %error, "the recovery has failed"))
     }
 
-    fn unconfirmed_report(&self, request: &RecoveryRequest) -> Option<Advised<RecoveryReport>> {
-        let report: Advised<RecoveryReport> = berth_wire::json::from_str(&self.dir.read(REPORT_FILE).ok()?).ok()?;
+    fn unconfirmed_report(&self, request: &RecoveryRequest) -> Option<RecoveryReport> {
+        let report: RecoveryReport = berth_wire::json::from_str(&self.dir.read(REPORT_FILE).ok()?).ok()?;
         let wanted = request.snapshot.as_deref().unwrap_or_default();
         (report.repository == request.access.location && report.snapshot.starts_with(wanted)).then_some(report)
     }
@@ -100,10 +100,7 @@ impl Cluster {
 
     /// Prepares a cluster from the requested snapshot, and starts it with this host as its only one. After an error,
     /// the host is standalone with its own store again. The caller holds `change_lock`.
-    async fn recover_standalone_host(
-        &self,
-        request: &RecoveryRequest,
-    ) -> Result<Advised<RecoveryReport>, ClusterError> {
+    async fn recover_standalone_host(&self, request: &RecoveryRequest) -> Result<RecoveryReport, ClusterError> {
         self.check_store_is_replaceable(request).await?;
         let own = self.first_host(&request.listen_addr, &request.advertise_addr).await?;
         let listener = bind_cluster_port(&own).await?;
@@ -139,7 +136,7 @@ impl Cluster {
         };
         let mut report = preparation.prepare(&own).await?;
         if let Some(omission) = omission {
-            report.document.warnings.push(format!(
+            report.warnings.push(format!(
                 "a snapshot is unreadable, so a volume may lack its newest or only one: {omission}"
             ));
         }
@@ -227,7 +224,7 @@ impl Preparation<'_> {
     /// Builds the `cluster` directory of the host `own` within the scratch directory: new credentials, and the
     /// snapshot's store as edited for this host. Also loads the images, which is its only effect outside that
     /// directory.
-    async fn prepare(&self, own: &LocalHostConfig) -> Result<Advised<RecoveryReport>, ClusterError> {
+    async fn prepare(&self, own: &LocalHostConfig) -> Result<RecoveryReport, ClusterError> {
         let cluster = self.cluster;
         let access = &self.request.access;
         let snapshot = choose_snapshot(&self.snapshots, self.request.snapshot.as_deref())?;
@@ -268,8 +265,8 @@ impl Preparation<'_> {
         let (writes, mut report) = recovery.plan(&backup.documents);
         (backup.create_member)(&dir.path(RECOVERED_STORE_DIR), &own.name, &writes)?;
 
-        report.document.warnings.extend(warnings);
-        report.document.warnings.extend(self.load_images(&old_state).await?);
+        report.warnings.extend(warnings);
+        report.warnings.extend(self.load_images(&old_state).await?);
         dir.write(REPORT_FILE, &json!(report).to_string())?;
         dir.write_host_config(own)?;
         Ok(report)

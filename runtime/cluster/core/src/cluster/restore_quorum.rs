@@ -15,7 +15,7 @@ use berth_volumes::pause::wait_at;
 use berth_wire::cluster::HostDocument;
 use berth_wire::ids::HostId;
 use berth_wire::message;
-use berth_wire::message::{Advised, Message};
+use berth_wire::message::Message;
 use berth_wire::recovery::{LostHost, QuorumPlan};
 use berth_wire::transaction::Write;
 use tokio::task::JoinSet;
@@ -171,7 +171,7 @@ impl Cluster {
 
     /// Describes what `restore-quorum` on this host would keep and lose, or the obstacle to it. Survivors are the hosts
     /// that respond. Changes nothing.
-    pub(crate) async fn plan_quorum(&self, joined: &JoinedHost) -> Result<Advised<QuorumPlan>, ClusterError> {
+    pub(crate) async fn plan_quorum(&self, joined: &JoinedHost) -> Result<QuorumPlan, ClusterError> {
         // Wait for an earlier command: while that restarts the member, this host would seem to have no store.
         let _guard = self.change_lock.lock().await;
         let member = self.store_control.member_state().unwrap_or_default();
@@ -180,9 +180,8 @@ impl Cluster {
         let survivors = match self.find_survivors(joined, &member).await {
             Ok(survivors) => survivors,
             Err(obstacle) => {
-                let mut advised = Advised::from(plan);
-                advised.document.obstacle = Some(advised.record_and_render(refused(&obstacle)));
-                return Ok(advised);
+                plan.obstacle = Some(plan.remedies.record_and_render(refused(&obstacle)));
+                return Ok(plan);
             }
         };
 
@@ -206,7 +205,7 @@ impl Cluster {
             .max();
         plan.lost.sort_by(|one, other| one.name.cmp(&other.name));
 
-        Ok(plan.into())
+        Ok(plan)
     }
 
     /// Makes this host's member the only one, or finishes an interrupted command, and returns warnings.

@@ -12,7 +12,7 @@ use berth_wire::cluster::{FORMAT, HostDocument};
 use berth_wire::duration;
 use berth_wire::ids::HostId;
 use berth_wire::message;
-use berth_wire::message::{Advised, Message, Remedy};
+use berth_wire::message::{Message, Remedies, Remedy};
 use berth_wire::transaction::{Condition, Transaction, Write};
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -85,8 +85,8 @@ pub(crate) struct AdmissionResponse {
     /// The warnings from comparing the stores; `None` if the member did not compare them.
     pub(crate) warnings: Option<Vec<String>>,
     /// The remedies that the warnings advise.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub(crate) remedies: Vec<Remedy>,
+    #[serde(default, skip_serializing_if = "Remedies::is_empty")]
+    pub(crate) remedies: Remedies,
 }
 
 /// A request to renew a host certificate.
@@ -202,12 +202,11 @@ pub(crate) async fn admit(
     let (document, warnings) = register(&host, &joining_id, &applicant).await?;
     tracing::info!(host = document.name, address = document.address, "a host has joined");
 
-    // Each warning becomes text, and `advice` collects the commands that they advise.
-    let mut advice = Advised::<()>::default();
+    let mut remedies = Remedies::default();
     let warnings = warnings.map(|warnings| {
         warnings
             .iter()
-            .map(|warning| advice.record_and_render(warning))
+            .map(|warning| remedies.record_and_render(warning))
             .collect()
     });
     Ok(AdmissionResponse {
@@ -217,7 +216,7 @@ pub(crate) async fn admit(
         host: document,
         peers: host.view.all_members(),
         warnings,
-        remedies: advice.remedies,
+        remedies,
     })
 }
 

@@ -7,7 +7,7 @@ use berth_scheduler::State;
 use berth_wire::docker::EndpointSettings;
 use berth_wire::ids::HostId;
 use berth_wire::message;
-use berth_wire::message::{Advised, Message, Remedy};
+use berth_wire::message::{Message, Remedy};
 use berth_wire::network::{HostReport, Mode, NetworkReport, PathReport};
 
 use super::report::{ADDRESS_CONFLICT, describe_old_copy};
@@ -42,12 +42,7 @@ impl PathEnd {
 }
 
 /// Says whether `from` reaches `to`, and by which route or why not.
-pub(crate) fn explain_path(
-    state: &State,
-    report: &Advised<NetworkReport>,
-    from: &PathEnd,
-    to: &PathEnd,
-) -> Advised<PathReport> {
+pub(crate) fn explain_path(state: &State, report: &NetworkReport, from: &PathEnd, to: &PathEnd) -> PathReport {
     let route = find_route(state, report, from, to);
 
     // A host with a problem keeps what it has applied, so the path may still work.
@@ -56,9 +51,7 @@ pub(crate) fn explain_path(
         let host = report.hosts.iter().find(|host| host.id == end.host)?;
         let unchecked = report.why_unchecked(&host.name);
         let text = describe_problem(host).or_else(|| unchecked.map(|text| format!("host {text}")))?;
-        let mut problem = Message::from(text);
-        problem.add_remedies(&report.remedies);
-        Some(problem)
+        Some(report.remedies.message(&text))
     });
 
     let reachable = route.is_ok() && problem.is_none();
@@ -67,9 +60,11 @@ pub(crate) fn explain_path(
         (Ok(route), None) => message!("{} reaches {} {route}", from.name, to.name),
         (Err(obstacle), _) => message!("{} does not reach {}: {}", from.name, to.name, obstacle),
     };
-    let mut advised = Advised::<()>::default();
-    let message = advised.record_and_render(verdict);
-    advised.with_document(PathReport { reachable, message })
+    PathReport {
+        reachable,
+        remedies: verdict.remedies().into(),
+        message: verdict.into_text(),
+    }
 }
 
 fn describe_problem(host: &HostReport) -> Option<String> {

@@ -8,7 +8,7 @@ use berth_scheduler::State;
 use berth_wire::cluster::HostDocument;
 use berth_wire::ids::{ContainerId, HostId};
 use berth_wire::message;
-use berth_wire::message::{Advised, Message, Remedy};
+use berth_wire::message::{Message, Remedy};
 use berth_wire::network::{Cidr, HostReport, LocalStatus, Mode, NetworkReport, parse_port_key};
 use berth_wire::reasons::NetworkFault;
 use serde::{Deserialize, Serialize};
@@ -197,14 +197,14 @@ impl ObservedHost<'_> {
 
 /// Builds the report, which lists no hosts while the network is off. Hosts without a response are described by their
 /// documents in the store.
-pub(crate) fn build_report(state: &State, responses: &LocalReports) -> Advised<NetworkReport> {
+pub(crate) fn build_report(state: &State, responses: &LocalReports) -> NetworkReport {
     let mut report = NetworkReport {
         mode: state.network.mode(),
         range: state.network.setting.as_ref().and_then(|setting| setting.range),
         ..NetworkReport::default()
     };
     if report.mode == Mode::Off {
-        return report.into();
+        return report;
     }
 
     let mut hosts = Vec::from_iter(state.hosts.iter().map(|(id, document)| ObservedHost {
@@ -215,8 +215,6 @@ pub(crate) fn build_report(state: &State, responses: &LocalReports) -> Advised<N
     }));
     hosts.sort_by(|left, right| left.document.name.cmp(&right.document.name));
 
-    // `advised` turns messages into text, and collects the commands that they advise.
-    let mut advised = Advised::<()>::default();
     for host in &hosts {
         let name = &host.document.name;
         let status = &host.local.status;
@@ -228,7 +226,7 @@ pub(crate) fn build_report(state: &State, responses: &LocalReports) -> Advised<N
             };
             report.add_problem(fault, format!("{name}: {problem}"));
         } else if let Some(Err(error)) = responses.get(host.id) {
-            let error = advised.record_and_render(error);
+            let error = report.remedies.record_and_render(error);
             report.add_problem(
                 NetworkFault::NotChecked { host: name.clone() },
                 format!("{name}: not checked: {error}"),
@@ -244,7 +242,7 @@ pub(crate) fn build_report(state: &State, responses: &LocalReports) -> Advised<N
             report.add_problem(NetworkFault::Other, conflict);
         }
         for old_copy in describe_old_copies(state, host.id, host.document) {
-            let problem = advised.record_and_render(old_copy);
+            let problem = report.remedies.record_and_render(old_copy);
             report.add_problem(NetworkFault::Other, problem);
         }
 
@@ -261,7 +259,7 @@ pub(crate) fn build_report(state: &State, responses: &LocalReports) -> Advised<N
             problem: status.problem.clone(),
         });
     }
-    advised.with_document(report)
+    report
 }
 
 #[cfg(test)]
@@ -298,7 +296,7 @@ pub(super) mod tests {
     #[test]
     fn closed_port_names_the_hosts_and_a_lost_host_is_one_fault() {
         let mut state = split_cluster();
-        let problems = build_report(&state, &LocalReports::new()).document.problems;
+        let problems = build_report(&state, &LocalReports::new()).problems;
         assert_eq!(problems.len(), 3);
         assert_eq!(problems[2], "c: no response from a, b at 2377/udp");
         state.apply(&key("leases", "c"), None, 2);

@@ -13,7 +13,7 @@ use berth_wire::https::HTTPS_LABEL;
 use berth_wire::ids::{ContainerId, HostId};
 use berth_wire::labels::known;
 use berth_wire::message;
-use berth_wire::message::{Advised, Fragment as _, Message};
+use berth_wire::message::{Fragment as _, Message, Remedies};
 use http::StatusCode;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep, timeout_at};
@@ -106,7 +106,7 @@ impl Router {
 
         let created = self.schedule_container(&request).await?;
 
-        let mut advice = Advised::from(());
+        let mut remedies = Remedies::default();
         warnings.extend(created.warnings);
         let failover_notice = self
             .store
@@ -114,7 +114,7 @@ impl Router {
             .containers
             .get(&created.id)
             .and_then(failover_warning);
-        warnings.extend(failover_notice.map(|warning| advice.record_and_render(warning)));
+        warnings.extend(failover_notice.map(|warning| remedies.record_and_render(warning)));
         warnings.extend(self.wait_for_volume_reports(&request, &created.host).await);
 
         // The container is on another host, so the unused volumes and networks that were made for it here are left
@@ -129,8 +129,9 @@ impl Router {
         let response = CreateResponse {
             id: created.id.to_string(),
             warnings,
+            remedies,
         };
-        Route::json_with_status(StatusCode::CREATED, &advice.with_document(response))
+        Route::json_with_status(StatusCode::CREATED, &response)
     }
 
     /// Rejects an unknown `berth.` label that is not the image's. The engines check none for the agent, so that a

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use berth_wire::docker::nullable;
 use berth_wire::https::HttpsSetting;
-use berth_wire::message::Advised;
+use berth_wire::message::Remedies;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 
@@ -30,6 +30,8 @@ struct ClusterInfo {
     /// Why hosts are missing from the totals.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     berth_skipped: Vec<String>,
+    #[serde(rename = "remedies", skip_serializing_if = "Remedies::is_empty")]
+    remedies: Remedies,
     #[serde(flatten)]
     rest: Map<String, Value>,
 }
@@ -108,27 +110,24 @@ impl Router {
         }
 
         // The first response is the local engine's.
-        let mut info: Advised<ClusterInfo> = match responses.first() {
+        let mut info: ClusterInfo = match responses.first() {
             Some((_, Ok(local))) => local.json().unwrap_or_default(),
-            Some((_, Err(_))) | None => Advised::default(),
+            Some((_, Err(_))) | None => ClusterInfo::default(),
         };
-        info.document.counts = totals;
-        info.document.system_status = system_status(&self.store.view.borrow(), &hosts);
+        info.counts = totals;
+        info.system_status = system_status(&self.store.view.borrow(), &hosts);
 
         for warning in self.skipped_hosts(&responses) {
-            let text = info.record_and_render(warning);
-            info.document
-                .warnings
-                .get_or_insert_default()
-                .push(format!("WARNING: {text}"));
-            info.document.berth_skipped.push(text);
+            let text = info.remedies.record_and_render(warning);
+            info.warnings.get_or_insert_default().push(format!("WARNING: {text}"));
+            info.berth_skipped.push(text);
         }
 
         // Tell docker-compose 1 that Swarm is inactive, or it warns that it does not use Swarm. The engine makes the
         // same exception, but the router's request to it lacks the client's `User-Agent`.
         let user_agent = head.header("user-agent").unwrap_or_default();
         if user_agent.starts_with(b"docker-compose/1.") {
-            info.document.swarm.local_node_state = "inactive".to_owned();
+            info.swarm.local_node_state = "inactive".to_owned();
         }
         Route::json(&info)
     }
@@ -230,10 +229,10 @@ mod tests {
             "NCPU": 4, "MemTotal": 8, "SystemStatus": [], "Warnings": null, "Driver": "overlay2",
             "Swarm": { "LocalNodeState": "active", "NodeID": "a" },
         });
-        let mut info: Advised<ClusterInfo> = serde_json::from_slice(sent.to_string().as_bytes()).unwrap();
+        let mut info: ClusterInfo = serde_json::from_slice(sent.to_string().as_bytes()).unwrap();
         assert_eq!(json!(info), sent);
 
-        info.document.counts.images = 3;
+        info.counts.images = 3;
         assert_eq!(json!(info)["Images"], 3);
     }
 }

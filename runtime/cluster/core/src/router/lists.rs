@@ -9,7 +9,7 @@ use berth_wire::cluster::HostDocument;
 use berth_wire::docker::{ContainerSummary, HostDiskUsage, NetworkResource, VolumeList};
 use berth_wire::ids::{ContainerId, HostId};
 use berth_wire::message;
-use berth_wire::message::{Advised, Fragment as _, Message, Remedy};
+use berth_wire::message::{Fragment as _, Message, Remedies, Remedy};
 use berth_wire::verbatim::Verbatim;
 use http::StatusCode;
 use serde::de::DeserializeOwned;
@@ -398,13 +398,14 @@ impl Router {
         }
         let volumes = merge::dedup_by_field(lists, |volume| volume.mountpoint.clone());
 
-        let mut response = Advised::from(VolumeList {
+        let mut response = VolumeList {
             volumes,
             warnings: None,
-        });
+            remedies: Remedies::default(),
+        };
         for warning in warnings {
-            let text = response.record_and_render(warning);
-            response.document.warnings.get_or_insert_default().push(text);
+            let text = response.remedies.record_and_render(warning);
+            response.warnings.get_or_insert_default().push(text);
         }
         Route::json(&response)
     }

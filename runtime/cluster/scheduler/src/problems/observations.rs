@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use berth_wire::docker::ContainerSummary;
 use berth_wire::ids::{ContainerId, HostId};
-use berth_wire::message::Advised;
 use berth_wire::network::NetworkReport;
 
 use crate::model::HostMonitoring;
@@ -27,7 +26,7 @@ pub struct Observations {
     /// The certificates that only this host knows. The rest of the routes' state is in the store.
     pub certificates: OwnCertificates,
     /// The cluster network as the hosts have published it, with nothing redacted.
-    pub network: Advised<NetworkReport>,
+    pub network: NetworkReport,
     /// The instances of each registration that has no healthy one.
     pub failing_instances: Vec<FailingInstance>,
 }

@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 
 use berth_wire::backups::report::{BackupReport, BackupRow, HistoryRow, Problem, ProblemKind, RowState};
 use berth_wire::ids::CopyId;
-use berth_wire::message::{Advised, Message};
+use berth_wire::message::{Message, Remedies};
 
 use crate::causes::BackupCause;
 use crate::model::State;
@@ -23,11 +23,10 @@ const MAX_MAINTENANCE_AGE_SECS: u64 = 2 * 86_400;
 /// The state of all backups and their problems. The list of excluded data is left empty. `is_current` is false if a
 /// majority of the store has not confirmed `state`.
 #[must_use]
-pub fn backup_report(state: &State, now: i64, is_current: bool) -> Advised<BackupReport> {
+pub fn backup_report(state: &State, now: i64, is_current: bool) -> BackupReport {
     let setting = state.backups.setting.as_deref();
     let saving = setting.filter(|setting| setting.is_saving);
-    let mut advice = rows::list(state, now);
-    let rows = std::mem::take(&mut advice.document);
+    let (rows, mut remedies) = rows::list(state, now);
 
     let mut problems = Vec::new();
     if !is_current {
@@ -35,18 +34,20 @@ pub fn backup_report(state: &State, now: i64, is_current: bool) -> Advised<Backu
         problems.push(ProblemKind::NoQuorum.of(text, ""));
     }
     if let Some((kind, why)) = rows::why_off(state) {
-        problems.push(kind.of(&advice.record_and_render(BackupCause::NotSaving { why }), ""));
+        problems.push(kind.of(&remedies.record_and_render(BackupCause::NotSaving { why }), ""));
     }
     problems.extend(rows.iter().filter_map(problem_of_row));
     if let Some(setting) = saving {
         if let Some(damage) = repository_damage(state, setting) {
-            problems
-                .push(ProblemKind::Damage.of("the backups have failed their check", &advice.record_and_render(damage)));
+            problems.push(ProblemKind::Damage.of(
+                "the backups have failed their check",
+                &remedies.record_and_render(damage),
+            ));
         }
-        problems.extend(maintenance_problem(state, setting, now, &mut advice));
+        problems.extend(maintenance_problem(state, setting, now, &mut remedies));
     }
 
-    advice.with_document(BackupReport {
+    BackupReport {
         time: now,
         is_on: saving.is_some(),
         repository: setting.map(|setting| setting.location.clone()).unwrap_or_default(),
@@ -54,7 +55,8 @@ pub fn backup_report(state: &State, now: i64, is_current: bool) -> Advised<Backu
         rows,
         excluded: Vec::new(),
         problems,
-    })
+        remedies,
+    }
 }
 
 /// The times at which the report of this state may come out differently than a second before.
@@ -88,8 +90,8 @@ pub(crate) fn turning_points(state: &State) -> Vec<i64> {
 
 /// Adds what backups leave out, which visits every container and service.
 #[must_use]
-pub fn with_excluded(mut report: Advised<BackupReport>, state: &State) -> Advised<BackupReport> {
-    report.document.excluded = excluded::list(state);
+pub fn with_excluded(mut report: BackupReport, state: &State) -> BackupReport {
+    report.excluded = excluded::list(state);
     report
 }
 
@@ -118,13 +120,13 @@ fn repository_damage(state: &State, setting: &Setting) -> Option<BackupCause> {
     Some(BackupCause::SnapshotsDeleted { example, keep })
 }
 
-/// Why the maintenance is not well. `advice` gets the remedies of its error.
-fn maintenance_problem<T>(state: &State, setting: &Setting, now: i64, advice: &mut Advised<T>) -> Option<Problem> {
+/// Why the maintenance is not well. `remedies` gets those of its error.
+fn maintenance_problem(state: &State, setting: &Setting, now: i64, remedies: &mut Remedies) -> Option<Problem> {
     let maintenance = state.backups.maintenance.as_deref();
     if let Some(maintenance) = maintenance
         && let Some(error) = &maintenance.error
     {
-        let error = advice.record_and_render(Message::received(error, &maintenance.remedies));
+        let error = remedies.record_and_render(Message::received(error, &maintenance.remedies));
         return Some(ProblemKind::Maintenance.of("the maintenance of the backups has failed", &error));
     }
 

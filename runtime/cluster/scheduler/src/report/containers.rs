@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use berth_wire::cluster::PlacementRow;
 use berth_wire::ids::{ContainerId, HostId};
 use berth_wire::message;
-use berth_wire::message::{Advised, Fragment, Message};
+use berth_wire::message::{Fragment, Message, Remedies};
 use berth_wire::reasons::Reason;
 
 use crate::causes::Requirement;
@@ -51,17 +51,17 @@ impl Failover {
 
 /// Explains the placement of every container in the cluster.
 #[must_use]
-pub fn explain_placements(state: &State) -> Vec<Advised<PlacementRow>> {
+pub fn explain_placements(state: &State) -> Vec<PlacementRow> {
     explain_selected(state, |_| true)
 }
 
 /// Explains the placement of one container.
 #[must_use]
-pub fn explain_placement(state: &State, id: &ContainerId) -> Option<Advised<PlacementRow>> {
+pub fn explain_placement(state: &State, id: &ContainerId) -> Option<PlacementRow> {
     explain_selected(state, |other| other == id).pop()
 }
 
-fn explain_selected(state: &State, is_selected: impl Fn(&ContainerId) -> bool) -> Vec<Advised<PlacementRow>> {
+fn explain_selected(state: &State, is_selected: impl Fn(&ContainerId) -> bool) -> Vec<PlacementRow> {
     // Colocated containers fail over together, so they share one description.
     let ledger = ResourceLedger::from_state(state);
     let mut failovers: BTreeMap<&ContainerId, Failover> = BTreeMap::new();
@@ -81,25 +81,20 @@ fn explain_selected(state: &State, is_selected: impl Fn(&ContainerId) -> bool) -
 }
 
 /// Explains where a placed container is and why.
-fn explain_container(
-    state: &State,
-    id: &ContainerId,
-    container: &Container,
-    failover: Failover,
-) -> Advised<PlacementRow> {
+fn explain_container(state: &State, id: &ContainerId, container: &Container, failover: Failover) -> PlacementRow {
     let plan = container.clone_plan();
-    let mut advice = Advised::from(());
+    let mut remedies = Remedies::default();
     let stored_reasons = plan
         .notes
         .reasons
         .iter()
         .map(|text| Message::received(text, &plan.remedies));
-    let mut reasons = Vec::from_iter(stored_reasons.map(|reason| advice.record_and_render(reason)));
+    let mut reasons = Vec::from_iter(stored_reasons.map(|reason| remedies.record_and_render(reason)));
     reasons.extend(plan.notes.left_data.iter().map(ToString::to_string));
     reasons.extend(
         restore_offers(state, container)
             .iter()
-            .map(|offer| advice.record_and_render(offer)),
+            .map(|offer| remedies.record_and_render(offer)),
     );
 
     let wait_reason = state
@@ -107,7 +102,7 @@ fn explain_container(
         .or_else(|| describe_move_progress(state, container));
     let reason_to_stay = is_plan_current(state, container).then(|| plan.stays.message(&plan.remedies));
     let has_move_order = container.order.is_some();
-    let row = PlacementRow {
+    PlacementRow {
         id: id.to_string(),
         name: container.name().to_owned(),
         host: container.host().map_or("", |host| state.host_name(host)).to_owned(),
@@ -120,13 +115,13 @@ fn explain_container(
         volume: failover.volume,
         waits_reason: wait_reason.as_ref().and_then(Message::reason).cloned(),
         stays_reason: reason_to_stay.as_ref().and_then(Message::reason).cloned(),
-        waits: advice.record_and_render(wait_reason),
-        stays: advice.record_and_render(reason_to_stay),
+        waits: remedies.record_and_render(wait_reason),
+        stays: remedies.record_and_render(reason_to_stay),
         refusal: String::new(),
         moved_from: plan.from.as_ref().map(|host| state.host_name(host).to_owned()),
         left_data: plan.notes.left_data.clone(),
-    };
-    advice.with_document(row)
+        remedies,
+    }
 }
 
 /// The ways back to those of the container's volumes that are out of its reach.
@@ -148,18 +143,19 @@ fn restore_offers(state: &State, container: &Container) -> Vec<Message> {
 
 /// Explains the latest rejected create request for this container name.
 #[must_use]
-pub fn explain_rejection(state: &State, name: &str) -> Option<Advised<PlacementRow>> {
+pub fn explain_rejection(state: &State, name: &str) -> Option<PlacementRow> {
     let rejections = state.rejections.iter().filter(|(_, rejection)| rejection.name == name);
     let (id, rejection) = rejections.max_by_key(|(_, rejection)| rejection.index)?;
 
-    let mut advice = Advised::from(());
+    let mut remedies = Remedies::default();
     let row = PlacementRow {
         id: id.to_string(),
         name: name.to_owned(),
-        refusal: advice.record_and_render(&**rejection),
+        refusal: remedies.record_and_render(&**rejection),
+        remedies,
         ..PlacementRow::default()
     };
-    Some(advice.with_document(row))
+    Some(row)
 }
 
 /// Whether the scheduler has evaluated the container since its host's settings last changed.

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use berth_wire::forecast::{Forecast, ForecastRequest, SpecChange};
 use berth_wire::ids::{HostId, ServiceId};
-use berth_wire::message::Advised;
+use berth_wire::message::Remedies;
 use berth_wire::network::Overlay;
 use berth_wire::transaction::Transaction;
 
@@ -157,7 +157,7 @@ pub fn forecast_project(
     project: &str,
     steps: &[DeployStep],
     critical: &BTreeSet<HostId>,
-) -> Result<Advised<Forecast>, CommandError> {
+) -> Result<Forecast, CommandError> {
     let mut changes = Vec::new();
     let mut queued = Vec::new();
     for step in steps {
@@ -187,13 +187,14 @@ pub fn forecast_project(
     }
 
     let Rollout { simulation, outcomes } = roll_out_in_best_order(state, &queued)?;
-    let mut advice = Advised::from(());
-    let services = losses::describe_project(simulation, project, outcomes, critical, &mut advice);
-    Ok(advice.with_document(Forecast {
+    let mut remedies = Remedies::default();
+    let services = losses::describe_project(simulation, project, outcomes, critical, &mut remedies);
+    Ok(Forecast {
         host_count: state.hosts.len(),
         changes,
         services,
-    }))
+        remedies,
+    })
 }
 
 /// Where timing decides which service gets a host's capacity, a deploy is impossible only if it also fails when those

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use berth_wire::clock::{NANOS_PER_SECOND, render_zulu};
 use berth_wire::https::{HttpsReport, RouteReport};
 use berth_wire::ids::{HostId, ServiceId};
-use berth_wire::message::{Advised, Message};
+use berth_wire::message::{Message, Remedies};
 
 use crate::causes::HttpsCause;
 use crate::model::State;
@@ -104,34 +104,28 @@ impl CertificateState {
 
 /// Describes all routes at `now`, in Unix seconds.
 #[must_use]
-pub fn https_report(state: &State, own: &OwnCertificates, now: i64) -> Advised<HttpsReport> {
-    let mut advice = Advised::from(());
+pub fn https_report(state: &State, own: &OwnCertificates, now: i64) -> HttpsReport {
+    let mut remedies = Remedies::default();
     let mut routes = Vec::new();
-    for (route, _) in route_reports(state, own, now) {
-        for remedy in route.remedies {
-            advice.record_and_render(remedy);
-        }
-        routes.push(route.document);
+    for (mut route, _) in route_reports(state, own, now) {
+        remedies.take_from(&mut route.remedies);
+        routes.push(route);
     }
 
     let proxies = running_proxies(state).filter(|_| !routes.is_empty());
     let problems = proxies.filter_map(|(host, proxy)| host_problem(state.host_name(host), proxy));
-    let report = HttpsReport {
+    HttpsReport {
         setting: state.https.setting(),
-        problems: problems.map(|problem| advice.record_and_render(problem)).collect(),
+        problems: problems.map(|problem| remedies.record_and_render(problem)).collect(),
         routes,
+        remedies,
         ..HttpsReport::default()
-    };
-    advice.with_document(report)
+    }
 }
 
 /// Each route, with the kind of its problem.
 #[must_use]
-pub fn route_reports(
-    state: &State,
-    own: &OwnCertificates,
-    now: i64,
-) -> Vec<(Advised<RouteReport>, Option<ProblemKind>)> {
+pub fn route_reports(state: &State, own: &OwnCertificates, now: i64) -> Vec<(RouteReport, Option<ProblemKind>)> {
     let reports = route_faults(state, own, now).into_iter();
     reports
         .map(|(report, fault)| (report, fault.map(RouteFault::label)))
@@ -139,11 +133,7 @@ pub fn route_reports(
 }
 
 /// Each of [`State::routes`], in that order, with what its problem is about.
-pub(crate) fn route_faults(
-    state: &State,
-    own: &OwnCertificates,
-    now: i64,
-) -> Vec<(Advised<RouteReport>, Option<RouteFault>)> {
+pub(crate) fn route_faults(state: &State, own: &OwnCertificates, now: i64) -> Vec<(RouteReport, Option<RouteFault>)> {
     let names = state.routed_names();
     let mut tasks_by_service = BTreeMap::new();
     let mut reports = Vec::new();
@@ -352,7 +342,7 @@ fn describe_route(
     standing: &CertificateState,
     tasks: Tasks,
     now: i64,
-) -> (Advised<RouteReport>, Option<RouteFault>) {
+) -> (RouteReport, Option<RouteFault>) {
     let is_valid = standing.is_valid(now);
     let has_tasks = tasks.ready > 0 || owner.redirects_to.is_some();
 
@@ -387,7 +377,7 @@ fn describe_route(
     };
     let (kind, problem) = problem.unzip();
 
-    let mut advice = Advised::from(());
+    let mut remedies = Remedies::default();
     let report = RouteReport {
         route: route.to_string(),
         service: owner.service.name.clone(),
@@ -400,7 +390,8 @@ fn describe_route(
         certificate: standing.summary(now),
         is_pending: problem.is_none() && is_pending,
         is_served: is_valid && has_users && has_tasks && serving_hosts > 0,
-        problem: problem.map(|problem| advice.record_and_render(problem)),
+        problem: problem.map(|problem| remedies.record_and_render(problem)),
+        remedies,
     };
-    (advice.with_document(report), kind)
+    (report, kind)
 }

@@ -8,7 +8,6 @@ use berth_wire::ids::{HostId, ServiceId, TaskId};
 use berth_wire::labels::COMPOSE_HOSTS_LABEL;
 use berth_wire::leftovers::Leftovers;
 use berth_wire::maps::CollectMap as _;
-use berth_wire::message::Advised;
 
 use crate::model::{Container, ReschedulePolicy, State};
 use crate::services::binds::data_on;
@@ -30,12 +29,11 @@ pub fn leftovers(
     host: &HostId,
     volumes: &[String],
     containers: Option<&[ContainerSummary]>,
-) -> Advised<Leftovers> {
+) -> Leftovers {
     let present = match containers {
         Some(containers) => Vec::from_iter(containers),
         None => state.containers_remaining_on(host).collect(),
     };
-    let mut advice = Advised::from(());
     let mut report = Leftovers {
         remaining: describe_remaining(state, host, volumes, &present),
         active: containers.map(|containers| count_active(state, host, containers)),
@@ -60,7 +58,9 @@ pub fn leftovers(
 
         // Replicas that have failed for good are reported for the whole cluster, not only for `host`.
         if is_replica && has_given_up(service, task_ref) && !has_succeeded(service, task_ref) {
-            let reason = advice.record_and_render(exit_message(task_ref).unwrap_or_else(|| "it has ended".into()));
+            let reason = report
+                .remedies
+                .record_and_render(exit_message(task_ref).unwrap_or_else(|| "it has ended".into()));
             let slot = format!("{}.{}", service.id, task.slot);
             report.ended.insert(slot, format!("{name} is not restarted: {reason}"));
         }
@@ -77,7 +77,7 @@ pub fn leftovers(
             .losses
             .insert(name, describe_losses(state, service, task, host, mounts));
     }
-    advice.with_document(report)
+    report
 }
 
 fn count_active(state: &State, host: &HostId, containers: &[ContainerSummary]) -> usize {

@@ -131,7 +131,7 @@ pub fn write_backups(state: &State, now: i64, page: &mut Page) {
         mut rows,
         problems,
         ..
-    } = backup_report(state, now, is_current).document;
+    } = backup_report(state, now, is_current);
 
     let name = "berth_backup_problems";
     page.head("gauge", name, "Reasons not to rely on the backups.");

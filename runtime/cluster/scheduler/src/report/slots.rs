@@ -9,7 +9,7 @@ use berth_wire::clock;
 use berth_wire::cluster::{Availability, PlacementRow};
 use berth_wire::ids::ServiceId;
 use berth_wire::message;
-use berth_wire::message::{Advised, Message};
+use berth_wire::message::{Message, Remedies};
 use berth_wire::reasons::{Pin, Reason};
 
 use super::containers::Failover;
@@ -30,7 +30,7 @@ use crate::services::{Desired, Service, Task, TaskRef, TaskState, swarm_id};
 
 /// Explains each slot that has a task or is about to get one.
 #[must_use]
-pub fn explain_slots(state: &State) -> Vec<Advised<PlacementRow>> {
+pub fn explain_slots(state: &State) -> Vec<PlacementRow> {
     let mut rows = Vec::new();
     for (id, mut tasks) in state.services.tasks_by_service() {
         if let Some(service) = state.services.all.get(id) {
@@ -45,7 +45,7 @@ pub fn explain_slots(state: &State) -> Vec<Advised<PlacementRow>> {
 
 /// Explains the service with this name or full ID, with one line for each slot.
 #[must_use]
-pub fn explain_service(state: &State, reference: &str) -> Option<Advised<PlacementRow>> {
+pub fn explain_service(state: &State, reference: &str) -> Option<PlacementRow> {
     let mut services = state.services.live();
     let service = services.find(|service| service.name == reference || service.id.as_str() == reference)?;
     let mut tasks: Vec<_> = state.services.tasks_of(&service.id).collect();
@@ -60,7 +60,7 @@ pub fn explain_service(state: &State, reference: &str) -> Option<Advised<Placeme
         if let Some(row) = slot.row(blocker.as_ref()) {
             lines.push(message!("{}{}", summarize(&row), slot.running_task_note()));
             is_settled &= row.is_settled;
-            hosts.insert(row.document.host);
+            hosts.insert(row.host);
         } else if let Some(outcome) = slot.outcome() {
             lines.push(message!("{} {}", slot.name(), outcome));
             let data_hosts = slot.active().filter_map(|task| task.task.data_host());
@@ -82,16 +82,17 @@ pub fn explain_service(state: &State, reference: &str) -> Option<Advised<Placeme
     lines.extend(describe_isolation(state, service));
     lines.extend(unconfirmed_stops(state, &service.id).into_iter().map(Message::from));
 
-    let mut advice = Advised::from(());
+    let mut remedies = Remedies::default();
     let row = PlacementRow {
         id: service.id.to_string(),
         name: service.name.clone(),
         host: Vec::from_iter(hosts).join(", "),
         is_settled,
-        reasons: lines.iter().map(|line| advice.record_and_render(line)).collect(),
+        reasons: lines.iter().map(|line| remedies.record_and_render(line)).collect(),
+        remedies,
         ..PlacementRow::default()
     };
-    Some(advice.with_document(row))
+    Some(row)
 }
 
 /// The advice for the slots whose volumes are on a lost host, and then the copies that no slot uses.
@@ -150,20 +151,20 @@ fn describe_isolation(state: &State, service: &Service) -> Vec<Message> {
 }
 
 /// A slot's row as one line.
-fn summarize(row: &Advised<PlacementRow>) -> Message {
+fn summarize(row: &PlacementRow) -> Message {
     let PlacementRow {
         name,
         host,
         waits,
         stays,
         ..
-    } = &row.document;
+    } = row;
     if !waits.is_empty() {
-        message!("{name} {}", row.message(waits))
+        message!("{name} {}", row.remedies.message(waits))
     } else if stays.is_empty() {
         message!("{name} runs on {host}")
     } else {
-        message!("{name} stays on {host}: {}", row.message(stays))
+        message!("{name} stays on {host}: {}", row.remedies.message(stays))
     }
 }
 
@@ -301,7 +302,7 @@ impl<'a> SlotView<'a> {
 
     /// The slot's row, which describes its oldest task that runs, is about to, or has yet to stop; `None` if it has no
     /// such task. `blocker` is what holds up the service's moves.
-    fn row(&self, blocker: Option<&MoveBlocker>) -> Option<Advised<PlacementRow>> {
+    fn row(&self, blocker: Option<&MoveBlocker>) -> Option<PlacementRow> {
         let state = self.state;
         let mut present = self.tasks.iter().copied().filter(|task| self.is_present(*task));
         let oldest = present.next()?;
@@ -334,7 +335,7 @@ impl<'a> SlotView<'a> {
             None => Failover::moves("it moves, as a new task, if another host fits"),
         };
 
-        let mut advice = Advised::from(());
+        let mut remedies = Remedies::default();
         let row = PlacementRow {
             id: format!("{}.{}", self.service.id, self.id),
             name: self.name(),
@@ -345,11 +346,12 @@ impl<'a> SlotView<'a> {
             volume: failover.volume,
             waits_reason: wait_reason.as_ref().and_then(Message::reason).cloned(),
             stays_reason: reason_to_stay.as_ref().and_then(Message::reason).cloned(),
-            waits: advice.record_and_render(wait_reason),
-            stays: advice.record_and_render(reason_to_stay),
+            waits: remedies.record_and_render(wait_reason),
+            stays: remedies.record_and_render(reason_to_stay),
+            remedies,
             ..PlacementRow::default()
         };
-        Some(advice.with_document(row))
+        Some(row)
     }
 
     /// What keeps the slot on its drained host. `volume` is one that binds it there.

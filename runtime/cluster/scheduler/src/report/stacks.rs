@@ -6,7 +6,7 @@ use berth_wire::cluster::ServiceState;
 use berth_wire::ids::HostId;
 use berth_wire::labels::STACK_LABEL;
 use berth_wire::message;
-use berth_wire::message::{Advised, Message};
+use berth_wire::message::{Message, Remedies};
 use berth_wire::stacks::{StackService, StackTask};
 use serde::Deserialize as _;
 
@@ -42,7 +42,7 @@ struct Assessment {
 /// The summaries of one stack's services, or of all services, sorted by name. Tasks are sorted by slot, oldest first,
 /// and their `time` is that of their last change, in Unix nanoseconds.
 #[must_use]
-pub fn summaries(state: &State, stack: Option<&str>) -> Vec<Advised<StackService>> {
+pub fn summaries(state: &State, stack: Option<&str>) -> Vec<StackService> {
     let mut services: Vec<&Stored<Service>> = state.services.live().collect();
     services.retain(|service| stack.is_none_or(|stack| stack == stack_of(service)));
     services.sort_by(|left, right| left.name.cmp(&right.name));
@@ -73,7 +73,7 @@ fn stack_of(service: &Service) -> &str {
 }
 
 /// Summarizes the health and tasks of one service. `tasks` must be sorted by slot.
-fn summarize(state: &State, service: &Stored<Service>, tasks: &[TaskRef<'_>]) -> Advised<StackService> {
+fn summarize(state: &State, service: &Stored<Service>, tasks: &[TaskRef<'_>]) -> StackService {
     let settings = &service.current.settings;
     let mut assessment = match settings.job {
         Some(_) => assess_job(state, service, tasks),
@@ -96,19 +96,19 @@ fn summarize(state: &State, service: &Stored<Service>, tasks: &[TaskRef<'_>]) ->
     // A deploy whose tasks are merely starting is no outage.
     let is_starting = assessment.health == ServiceState::Deploying && problem.is_none();
 
-    let mut advice = Advised::from(());
+    let mut remedies = Remedies::default();
     let mut listed = Vec::new();
     for &task in tasks {
         let is_gone = task.task.desired == Desired::Remove && (task.has_ended() || task.is_on_lost_host(state));
         if !is_gone {
-            let error = advice.record_and_render(error_message(task));
+            let error = remedies.record_and_render(error_message(task));
             listed.push(summarize_task(state, service, task, is_current(task), error));
         }
     }
 
     let slots = tasks.chunk_by(|task, next| SlotId::of(task.task) == SlotId::of(next.task));
     let first_crashes = slots.filter_map(first_crash).map(|task| task.task.id.to_string());
-    let summary = StackService {
+    StackService {
         id: service.id.to_string(),
         name: service.name.clone(),
         stack: stack_of(service).to_owned(),
@@ -128,12 +128,12 @@ fn summarize(state: &State, service: &Stored<Service>, tasks: &[TaskRef<'_>]) ->
         is_stopped: service.is_stopped,
         is_rolled_back: problem.is_some() && !service.is_stopped && !service.rollback_cause.is_empty(),
         message_reason: problem.as_ref().and_then(Message::reason).cloned(),
-        message: advice.record_and_render(problem),
+        message: remedies.record_and_render(problem),
         first_attempt_deadline_ms: is_in_first_attempt(state, service).then_some(settings.deadline_ms),
         first_crashes: first_crashes.collect(),
         tasks: listed,
-    };
-    advice.with_document(summary)
+        remedies,
+    }
 }
 
 fn summarize_task(

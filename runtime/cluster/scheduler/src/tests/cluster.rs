@@ -415,7 +415,6 @@ impl Cluster {
             .into_iter()
             .find(|row| row.id == id)
             .unwrap()
-            .document
     }
 
     /// The hosts on which a container runs.

@@ -416,7 +416,7 @@ fn crash_loop_keeps_its_first_crash_until_a_task_has_lasted() {
         }
         assert!(web.engines.values().any(|tasks| tasks.contains_key(&first)));
         assert_eq!(web.task_count(), 1 + 4);
-        let reasons = explain_service(&web.cluster.state, "web").unwrap().document.reasons;
+        let reasons = explain_service(&web.cluster.state, "web").unwrap().reasons;
         let pointer = format!("exit ({first_code}). That log is kept: `berth -H cluster logs {first:.12}");
         assert!(reasons[1].contains(&pointer), "{reasons:?}");
     }

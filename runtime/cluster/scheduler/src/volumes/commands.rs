@@ -2,7 +2,7 @@
 
 use berth_wire::cluster::Availability;
 use berth_wire::ids::HostId;
-use berth_wire::message::{Advised, Message};
+use berth_wire::message::{Message, Remedies};
 use berth_wire::operations::{DrainProgress, MovedVolume, MovingVolumes, StayingVolume};
 use berth_wire::transaction::Transaction;
 use serde_json::json;
@@ -95,10 +95,10 @@ pub(crate) fn current_drain(state: &State, host: &HostId) -> VolumeDrain {
 
 /// The response of `GET /berth/drains/{host}` for the host with this ID.
 #[must_use]
-pub fn drain_progress(state: &State, host: &HostId) -> Advised<DrainProgress> {
+pub fn drain_progress(state: &State, host: &HostId) -> DrainProgress {
     let drain = current_drain(state, host);
     let is_draining = state.drains_volumes(host);
-    let mut advice = Advised::from(());
+    let mut remedies = Remedies::default();
 
     let moving = state.volume_moves.get(host).map(|moving| MovingVolumes {
         volumes: moving.volumes.iter().cloned().collect(),
@@ -106,7 +106,7 @@ pub fn drain_progress(state: &State, host: &HostId) -> Advised<DrainProgress> {
         phase: json!(moving.phase).as_str().unwrap_or_default().to_owned(),
         copied_bytes: moving.copied_bytes,
         total_bytes: moving.total_bytes,
-        waits: advice.record_and_render(wait_reason(state, moving)),
+        waits: remedies.record_and_render(wait_reason(state, moving)),
     });
     let moved = drain.moved.iter().map(|(volume, (move_id, target))| MovedVolume {
         volume: volume.clone(),
@@ -115,18 +115,18 @@ pub fn drain_progress(state: &State, host: &HostId) -> Advised<DrainProgress> {
     });
     let unmovable = drain.stays.iter().map(|(volume, reason)| StayingVolume {
         volume: volume.clone(),
-        reason: advice.record_and_render(Message::received(reason, &drain.remedies)),
+        reason: remedies.record_and_render(Message::received(reason, &drain.remedies)),
     });
 
-    let progress = DrainProgress {
+    DrainProgress {
         is_silent: !state.is_host_ready(host),
         is_draining,
         is_finished: moving.is_none() && (drain.is_finished || !is_draining),
         moving,
         moved: moved.collect(),
         stays: unmovable.collect(),
-    };
-    advice.with_document(progress)
+        remedies,
+    }
 }
 
 /// What holds up a move indefinitely. Before the commit, the same causes abort it.

@@ -16,7 +16,7 @@ pub mod restorer;
 mod target;
 
 use berth_wire::ids::HostId;
-use berth_wire::message::{Advised, Message};
+use berth_wire::message::{Message, Remedies};
 use berth_wire::restores::RestoreProgress;
 use berth_wire::transaction::Transaction;
 
@@ -32,7 +32,7 @@ const MAX_KEPT_RESTORES: usize = 1_000;
 
 /// Reports how far a restore is.
 #[must_use]
-pub fn restore_progress(state: &State, restore: &VolumeRestore) -> Advised<RestoreProgress> {
+pub fn restore_progress(state: &State, restore: &VolumeRestore) -> RestoreProgress {
     let mut old_copies = Vec::new();
     for (name, volume) in &restore.volumes {
         let old = old_copy_name(name, &restore.id);
@@ -41,22 +41,22 @@ pub fn restore_progress(state: &State, restore: &VolumeRestore) -> Advised<Resto
         old_copies.extend(hosts.map(|host| (old.clone(), state.host_name(host).to_owned())));
     }
 
-    let mut advice = Advised::from(());
-    let progress = RestoreProgress {
+    let mut remedies = Remedies::default();
+    RestoreProgress {
         id: restore.id.clone(),
         volumes: restore.volumes.keys().cloned().collect(),
         phase: restore.phase,
         copied_bytes: restore.copied_bytes,
         total_bytes: restore.total_bytes,
         error: match state.describe_stall(restore) {
-            Some(stall) => advice.record_and_render(stall),
-            None => advice.record_and_render(Message::received(&restore.error, &restore.remedies)),
+            Some(stall) => remedies.record_and_render(stall),
+            None => remedies.record_and_render(Message::received(&restore.error, &restore.remedies)),
         },
-        warning: advice.record_and_render(Message::received(&restore.warning, &restore.remedies)),
+        warning: remedies.record_and_render(Message::received(&restore.warning, &restore.remedies)),
         host: state.restore_target_name(restore).to_owned(),
         old_copies,
-    };
-    advice.with_document(progress)
+        remedies,
+    }
 }
 
 /// Starts exactly this restore of a plan.

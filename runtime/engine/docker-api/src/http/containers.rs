@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use berth_engine::{Container, ImageNames, Status, Volumes, clock};
 use berth_wire::docker::ContainerSummary;
-use berth_wire::message::Advised;
 use http::StatusCode;
 
 use super::params::Params;
@@ -295,7 +294,6 @@ pub(crate) async fn inspect(api: &Arc<Api>, id: &str, params: &Params) -> ApiRes
 
     document.mounts = documents::mount_points(container, api.engine.volumes());
     document.exec_ids = Some(snapshot.execs).filter(|execs| !execs.is_empty());
-
-    let remedies = container.run.remedies.clone();
-    json(StatusCode::OK, &Advised { document, remedies })
+    document.remedies = container.run.remedies.as_slice().into();
+    json(StatusCode::OK, &document)
 }

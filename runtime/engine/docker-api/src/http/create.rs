@@ -7,6 +7,7 @@ use berth_engine::{AssignedIds, is_host_platform};
 use berth_wire::docker::{ContainerConfig, CreateRequest, CreateResponse};
 use berth_wire::https::HTTPS_LABEL;
 use berth_wire::labels::known;
+use berth_wire::message::Remedies;
 use http::{Request, StatusCode};
 
 use super::params::Params;
@@ -38,6 +39,7 @@ pub(crate) async fn create(api: &Arc<Api>, params: &Params, request: Request<Bod
         &CreateResponse {
             id: created.id,
             warnings: created.warnings,
+            remedies: Remedies::default(),
         },
     )
 }

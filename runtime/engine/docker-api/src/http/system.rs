@@ -10,7 +10,7 @@ use berth_wire::docker::{
     Plugins, RegistryConfig, Runtime, SwarmInfo, SystemInfo, VersionComponent, VersionInfo, VersionPlatform,
 };
 use berth_wire::message;
-use berth_wire::message::{Advised, Remedy};
+use berth_wire::message::Remedies;
 use berth_wire::oci::host_architecture;
 use http::{HeaderMap, HeaderValue, Response, StatusCode, header};
 use serde::Deserialize;
@@ -90,7 +90,7 @@ pub(crate) async fn info(api: &Arc<Api>, headers: &HeaderMap) -> ApiResult {
     // A response has the remedies of all its texts at its top level.
     let section_remedies = swarm.as_object_mut().and_then(|section| section.remove("remedies"));
     if let Some(remedies) = section_remedies {
-        info.remedies.extend(Vec::<Remedy>::deserialize(remedies)?);
+        info.remedies.add(&Remedies::deserialize(remedies)?);
     }
 
     let mut document = serde_json::to_value(info)?;
@@ -106,7 +106,7 @@ pub(crate) async fn info(api: &Arc<Api>, headers: &HeaderMap) -> ApiResult {
     json(StatusCode::OK, &document)
 }
 
-async fn engine_info(api: &Api) -> Result<Advised<SystemInfo>, Failure> {
+async fn engine_info(api: &Api) -> Result<SystemInfo, Failure> {
     let containers = api.engine.containers().list().await?;
     let running = containers
         .iter()
@@ -120,7 +120,7 @@ async fn engine_info(api: &Api) -> Result<Advised<SystemInfo>, Failure> {
     let host = api.engine.host_info();
     let uname = rustix::system::uname();
 
-    let mut advised = Advised::default();
+    let mut remedies = Remedies::default();
     let info = SystemInfo {
         id: api.engine.id().to_owned(),
         containers: total,
@@ -166,18 +166,19 @@ async fn engine_info(api: &Api) -> Result<Advised<SystemInfo>, Failure> {
         },
         live_restore_enabled: true,
         security_options: security_options(host),
-        warnings: host_warnings(api, &mut advised),
+        warnings: host_warnings(api, &mut remedies),
+        remedies,
         ..feature_flags(&host.cgroup, host.swap_limit)
     };
-    Ok(advised.with_document(info))
+    Ok(info)
 }
 
-/// The warnings of `docker info`. Their remedies are added to `advised`.
-fn host_warnings(api: &Api, advised: &mut Advised<()>) -> Option<Vec<String>> {
+/// The warnings of `docker info`. Their remedies are added to `remedies`.
+fn host_warnings(api: &Api, remedies: &mut Remedies) -> Option<Vec<String>> {
     let about_logs = api
         .engine
         .log_warning()
-        .map(|warning| advised.record_and_render(message!("WARNING: {}", warning)));
+        .map(|warning| remedies.record_and_render(message!("WARNING: {}", warning)));
     let tables = berth_exec::kernel_tables::usage().into_iter();
     let warnings: Vec<String> = tables
         .filter_map(|table| Some(format!("WARNING: {}", table.warning()?)))

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use axum::body::Body;
 use berth_engine::{Failure as EngineFailure, Volume, clock};
 use berth_wire::docker::{PruneVolumesResponse, VolumeCreate, VolumeList, VolumeResource};
+use berth_wire::message::Remedies;
 use http::{Request, StatusCode};
 
 use super::params::Params;
@@ -63,6 +64,7 @@ pub(crate) async fn list(api: &Arc<Api>, params: &Params) -> ApiResult {
     let list = VolumeList {
         volumes: volumes.collect(),
         warnings: None,
+        remedies: Remedies::default(),
     };
     json(StatusCode::OK, &list)
 }

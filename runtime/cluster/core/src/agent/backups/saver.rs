@@ -13,7 +13,6 @@ use berth_volumes::is_short_of_space;
 use berth_wire::backups::{SaveState, SaveStatus};
 use berth_wire::docker::VolumeKind;
 use berth_wire::ids::{ContainerId, CopyId, HostId};
-use berth_wire::message::Advised;
 use tokio::sync::{Mutex, Notify};
 use tokio::task::{self, JoinSet};
 use tokio::time::sleep;
@@ -239,7 +238,7 @@ impl AgentState {
     }
 
     /// The status of each of this host's volumes in the manual backup with this ID. Fails if the host does not know it.
-    pub(crate) async fn backup_progress(&self, id: &str) -> Result<Vec<Advised<SaveStatus>>, ClusterError> {
+    pub(crate) async fn backup_progress(&self, id: &str) -> Result<Vec<SaveStatus>, ClusterError> {
         let jobs = self.saver.jobs.lock().await;
         let volumes = jobs.saver.requested(id).ok_or_else(|| {
             let host = self.identity.name();
@@ -257,20 +256,6 @@ impl AgentState {
                 _ => state.clone(),
             },
         });
-
-        let with_remedies = |status: SaveStatus| {
-            // Only a failure gets remedies here. A success has a JSON field `remedies` of its own, which would
-            // otherwise be sent twice.
-            let remedies = if let SaveState::Failed { error } = &status.state {
-                volumes.message(error).remedies().to_vec()
-            } else {
-                Vec::new()
-            };
-            Advised {
-                document: status,
-                remedies,
-            }
-        };
-        Ok(statuses.map(with_remedies).collect())
+        Ok(statuses.collect())
     }
 }

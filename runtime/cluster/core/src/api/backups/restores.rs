@@ -71,10 +71,10 @@ async fn plan(InCluster(joined): InCluster, body: Bytes) -> ApiResult {
     let planned = berth_futures::spawn_blocking(move || plan_restores(&view, &snapshots, &request, &seed)).await;
     let mut planned = planned.map_err(|error| ClusterError::internal("planning a restore", &error))??;
 
-    planned.document.errors.extend(undecided_host_errors);
+    planned.errors.extend(undecided_host_errors);
     for note in review(&joined, &planned.restores).await? {
-        let text = planned.record_and_render(note);
-        planned.document.notes.push(text);
+        let text = planned.remedies.record_and_render(note);
+        planned.notes.push(text);
     }
     json_response(&planned)
 }

@@ -15,14 +15,14 @@ use berth_scheduler::volumes::backups::saver::unreached_volumes;
 use berth_wire::backups::{ManualBackup, PolicyChange, SaveState, SaveStatus, check_volume_name};
 use berth_wire::ids::HostId;
 use berth_wire::message;
-use berth_wire::message::{Advised, Fragment as _, Remedy};
+use berth_wire::message::{Fragment as _, Remedy, texts_and_remedies};
 use berth_wire::operations::BackupOrder;
 use http::Method;
 use serde_json::json;
 use tokio::task::JoinSet;
 
 use crate::agent::backups::saver::require_saving;
-use crate::api::{ApiResult, InCluster, json_response, nest, parse};
+use crate::api::{ApiResult, InCluster, json_response, parse};
 use crate::cluster::{Cluster, JoinedHost};
 use crate::error::ClusterError;
 use crate::identity::random_id;
@@ -69,22 +69,12 @@ async fn start(InCluster(joined): InCluster, body: Bytes) -> ApiResult {
                 .await;
             match response.and_then(read_statuses) {
                 Ok(statuses) => statuses,
-                Err(error) => {
-                    let error = error.to_message();
-                    let unreached = unreached_volumes(&joined.store.snapshot(), &host, &names, error.text());
-                    let with_advice = |document| Advised {
-                        document,
-                        remedies: error.remedies().to_vec(),
-                    };
-                    unreached.into_iter().map(with_advice).collect()
-                }
+                Err(error) => unreached_volumes(&joined.store.snapshot(), &host, &names, &error.to_message()),
             }
         });
     }
 
-    let mut advice = Advised::from(());
-    let statuses = calls.join_all().await.into_iter().flatten();
-    let mut volumes: Vec<SaveStatus> = statuses.map(|status| nest(&mut advice, status)).collect();
+    let mut volumes = Vec::from_iter(calls.join_all().await.into_iter().flatten());
 
     // Add a failure for each requested name that no host has reported on.
     for name in names {
@@ -106,11 +96,12 @@ async fn start(InCluster(joined): InCluster, body: Bytes) -> ApiResult {
     }
 
     volumes.sort_by(|left, right| (&left.volume, &left.host_name).cmp(&(&right.volume, &right.host_name)));
-    json_response(&advice.with_document(ManualBackup { id, volumes }))
+    let (_, remedies) = texts_and_remedies(volumes.iter().filter_map(|status| status.state.problem()));
+    json_response(&ManualBackup { id, volumes, remedies })
 }
 
 /// Reads another host's progress.
-fn read_statuses(response: BufferedResponse) -> Result<Vec<Advised<SaveStatus>>, ClusterError> {
+fn read_statuses(response: BufferedResponse) -> Result<Vec<SaveStatus>, ClusterError> {
     let statuses = response.error_for_status()?.json();
     statuses.map_err(|error| ClusterError::internal("reading the progress of a backup", &error))
 }

@@ -15,7 +15,7 @@ use berth_scheduler::{RunState, State};
 use berth_wire::forecast::{Forecast, ForecastRequest, MAX_CONTAINERS, PlainDeploy, PlannedService, ProjectForecast};
 use berth_wire::ids::{ContainerId, HostId};
 use berth_wire::message;
-use berth_wire::message::{Advised, Message};
+use berth_wire::message::Message;
 use berth_wire::reasons::Reason;
 use serde::Deserialize;
 use serde_json::Value;
@@ -25,7 +25,7 @@ use tokio::task::{JoinError, JoinSet};
 use super::image::{Images, Pull};
 use super::{DeployRequest, builtin_networks, docker_data, new_service_id};
 use crate::api::placement::has_majority_without;
-use crate::api::{ApiResult, InCluster, json_response, nest, parse};
+use crate::api::{ApiResult, InCluster, json_response, parse};
 use crate::cluster::JoinedHost;
 use crate::error::ClusterError;
 use crate::identity::machine::now;
@@ -82,16 +82,14 @@ pub(super) async fn forecast(
 
     let simulate = move || -> ApiResult {
         let mut forecast = forecast_project(&state, &project, &steps, &quorum_critical_hosts)?;
-        let mut advice = Advised::from(());
-        for (change, warnings) in forecast.document.changes.iter_mut().zip(warnings) {
+        for (change, warnings) in forecast.changes.iter_mut().zip(warnings) {
             change.warnings = warnings
                 .into_iter()
-                .map(|warning| advice.record_and_render(warning))
+                .map(|warning| forecast.remedies.record_and_render(warning))
                 .collect();
         }
-        let placement = nest(&mut advice, forecast);
         let unsaved = unsaved_data(&state, &project, &steps, &[], now());
-        forecast_response(advice.with_document(placement), unsaved)
+        forecast_response(forecast, unsaved)
     };
     spawn_blocking(simulate).await.map_err(|error| aborted(&error))?
 }
@@ -117,22 +115,19 @@ async fn forecast_plain(joined: &JoinedHost, mut state: State, project: String, 
     spawn_blocking(simulate).await.map_err(|error| aborted(&error))?
 }
 
-fn forecast_response(mut placement: Advised<Forecast>, unsaved: Vec<Message>) -> ApiResult {
+fn forecast_response(mut placement: Forecast, unsaved: Vec<Message>) -> ApiResult {
     let reasons = unsaved
         .iter()
         .map(|line| line.reason().cloned().unwrap_or(Reason::Other));
     let unsaved_reasons = reasons.collect();
     let unsaved = unsaved
         .into_iter()
-        .map(|line| placement.record_and_render(line))
+        .map(|line| placement.remedies.record_and_render(line))
         .collect();
-    json_response(&Advised {
-        document: ProjectForecast {
-            placement: placement.document,
-            unsaved_reasons,
-            unsaved,
-        },
-        remedies: placement.remedies,
+    json_response(&ProjectForecast {
+        placement,
+        unsaved_reasons,
+        unsaved,
     })
 }
 

@@ -138,7 +138,7 @@ pub fn unsaved_data(
     let data = PinnedData::after_deploy(state, project, steps, new);
     let rows = match rows::why_off(state) {
         Some(_) => Vec::new(),
-        None => rows::list(state, now).document,
+        None => rows::list(state, now).0,
     };
 
     let mut by_gap = BTreeMap::<Gap, Vec<String>>::new();

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use berth_wire::backups::report::{BackupRow, ProblemKind, RowState};
 use berth_wire::ids::HostId;
 use berth_wire::message;
-use berth_wire::message::{Advised, Message};
+use berth_wire::message::{Message, Remedies};
 
 use crate::causes::{BackupCause, Cause, NotSaving};
 use crate::model::State;
@@ -90,9 +90,10 @@ fn missing_records(state: &State) -> Vec<BackupRecord> {
     missing
 }
 
-/// A row for each copy that is not exempt, by name and host. That of the cluster is last.
-pub(super) fn list(state: &State, now: i64) -> Advised<Vec<BackupRow>> {
-    let mut rows = Advised::<Vec<BackupRow>>::default();
+/// A row for each copy that is not exempt, by name and host, and what their errors advise. The cluster is last.
+pub(super) fn list(state: &State, now: i64) -> (Vec<BackupRow>, Remedies) {
+    let mut rows = Vec::new();
+    let mut remedies = Remedies::default();
     for CurrentRecord { mut record, is_stored } in current_records(state) {
         let policy = state.backups.policy(&record.volume);
         if record.exemption_under(policy).is_some() {
@@ -103,7 +104,7 @@ pub(super) fn list(state: &State, now: i64) -> Advised<Vec<BackupRow>> {
         let verdict = judge(state, record.clone(), is_stored, now);
         let row = BackupRow {
             state: verdict,
-            error: rows.record_and_render(explain(state, &record, verdict)),
+            error: remedies.record_and_render(explain(state, &record, verdict)),
             last_success: record.last.as_ref().map(|last| last.time),
             pause_ms: record.last.and_then(|last| last.pause_ms),
             is_live: policy.mode == BackupMode::Live,
@@ -111,12 +112,11 @@ pub(super) fn list(state: &State, now: i64) -> Advised<Vec<BackupRow>> {
             name: record.volume,
             host: record.host_name,
         };
-        rows.document.push(row);
+        rows.push(row);
     }
 
-    rows.document
-        .sort_by_cached_key(|row| (row.name == CLUSTER, row.name.clone(), row.host.clone()));
-    rows
+    rows.sort_by_cached_key(|row| (row.name == CLUSTER, row.name.clone(), row.host.clone()));
+    (rows, remedies)
 }
 
 /// Forgets a last snapshot that is in another repository, or was deleted. The latter counts as a failure.

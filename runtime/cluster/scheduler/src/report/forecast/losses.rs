@@ -7,7 +7,7 @@ use berth_wire::cluster::Availability;
 use berth_wire::forecast::{HostLoss, Obstacle, ObstacleKind, ServiceForecast, Workload};
 use berth_wire::ids::HostId;
 use berth_wire::labels::{COMPOSE_PROJECT_LABEL, COMPOSE_SERVICE_LABEL, ONE_OFF_LABEL};
-use berth_wire::message::{Advised, Message};
+use berth_wire::message::{Message, Remedies};
 
 use super::Outcomes;
 use crate::causes::VolumeCause;
@@ -44,7 +44,7 @@ pub(super) fn describe_project(
     project: &str,
     mut deployed: Outcomes,
     critical: &BTreeSet<HostId>,
-    advice: &mut Advised<()>,
+    remedies: &mut Remedies,
 ) -> Vec<ServiceForecast> {
     let state = &simulation.state.clone();
     let mut entries = container_entries(state, project);
@@ -63,7 +63,7 @@ pub(super) fn describe_project(
         let reaction = LazyCell::new(|| simulation.lose_host(host));
         for entry in entries.values_mut() {
             let reaction = entry.hosts.contains(host).then(|| &*reaction);
-            entry.add_loss(state, host, reaction, critical.contains(host), advice);
+            entry.add_loss(state, host, reaction, critical.contains(host), remedies);
         }
     }
 
@@ -78,7 +78,7 @@ pub(super) fn describe_project(
         name.clone_into(&mut forecast.name);
         forecast.problems = problems
             .iter()
-            .map(|problem| advice.record_and_render(problem))
+            .map(|problem| remedies.record_and_render(problem))
             .collect();
         forecast.losses.sort_by(|left, right| left.host.cmp(&right.host));
         forecasts.push(forecast);
@@ -240,10 +240,10 @@ impl<'a> Entry<'a> {
         host: &HostId,
         reaction: Option<&Reaction>,
         loses_quorum: bool,
-        advice: &mut Advised<()>,
+        remedies: &mut Remedies,
     ) {
         let (mut remaining, mut obstacles) = match reaction {
-            Some(reaction) => self.read_reaction(state, host, reaction, advice),
+            Some(reaction) => self.read_reaction(state, host, reaction, remedies),
             None => (self.hosts.len(), BTreeSet::new()),
         };
 
@@ -284,7 +284,7 @@ impl<'a> Entry<'a> {
         state: &State,
         host: &HostId,
         reaction: &Reaction,
-        advice: &mut Advised<()>,
+        remedies: &mut Remedies,
     ) -> (usize, BTreeSet<Obstacle>) {
         let slots = self.service.and_then(|service| reaction.services.get(&service.id));
         let Some((service, slots)) = self.service.zip(slots) else {
@@ -303,7 +303,7 @@ impl<'a> Entry<'a> {
             match slot {
                 SlotOutcome::Runs(_) => remaining += 1,
                 SlotOutcome::Pending(reason, obstacles) if obstacles.is_empty() => {
-                    all_obstacles.insert(ObstacleKind::Other.of(advice.record_and_render(reason)));
+                    all_obstacles.insert(ObstacleKind::Other.of(remedies.record_and_render(reason)));
                 }
                 SlotOutcome::Pending(_, obstacles) => all_obstacles.extend(obstacles.iter().cloned()),
                 SlotOutcome::Finished(_) | SlotOutcome::GaveUp(_) => {}

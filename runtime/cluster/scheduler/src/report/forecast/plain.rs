@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use berth_wire::forecast::{Forecast, ObstacleKind, ServiceForecast, Workload};
 use berth_wire::ids::{ContainerId, HostId};
 use berth_wire::labels::COMPOSE_SERVICE_LABEL;
-use berth_wire::message::Advised;
+use berth_wire::message::Remedies;
 
 use super::losses::describe_project;
 use crate::causes::Cause;
@@ -34,7 +34,7 @@ pub fn forecast_containers(
     new: &[NewContainer],
     removed: &BTreeSet<ContainerId>,
     critical: &BTreeSet<HostId>,
-) -> Advised<Forecast> {
+) -> Forecast {
     let mut creation_order = Vec::from_iter(new);
     let (mut simulation, mut rejected) = create_all(state, creation_order.clone(), removed);
     if !rejected.is_empty() {
@@ -47,8 +47,8 @@ pub fn forecast_containers(
         }
     }
 
-    let mut advice = Advised::from(());
-    let services = describe_project(simulation, project, BTreeMap::new(), critical, &mut advice);
+    let mut remedies = Remedies::default();
+    let services = describe_project(simulation, project, BTreeMap::new(), critical, &mut remedies);
     let mut services = BTreeMap::from_iter(services.into_iter().map(|service| (service.name.clone(), service)));
 
     for container in new {
@@ -64,16 +64,17 @@ pub fn forecast_containers(
 
         // A rejected replacement leaves the old container in place, which has been counted already.
         service.desired += usize::from(container.replaces.is_none());
-        let reason = advice.record_and_render(rejection);
+        let reason = remedies.record_and_render(rejection);
         service.obstacles.insert(ObstacleKind::Other.of(&reason));
         service.problems.insert(reason);
     }
 
-    advice.with_document(Forecast {
+    Forecast {
         host_count: state.hosts.len(),
         services: services.into_values().collect(),
+        remedies,
         ..Forecast::default()
-    })
+    }
 }
 
 /// Returns the reason for each rejection, by ID. A request waits a moment, so a later one can still satisfy it.

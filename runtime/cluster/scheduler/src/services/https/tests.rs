@@ -281,10 +281,7 @@ fn change(state: &mut State, change: impl FnOnce(Name<'_>) -> NameRecord) {
 fn a_routes_status_follows_its_certificate_tasks_and_hosts() {
     let mut state = cluster_with_web();
     let expect = |state: &State, now: i64, flags: (bool, bool), text: &str| {
-        let route = https_report(state, &OwnCertificates::new(), now)
-            .document
-            .routes
-            .remove(0);
+        let route = https_report(state, &OwnCertificates::new(), now).routes.remove(0);
         let words = format!("{}; {}", route.certificate, route.problem.unwrap_or_default());
         assert!(
             (route.is_served, route.is_pending) == flags && words.contains(text),
@@ -347,7 +344,7 @@ fn an_own_certificate_is_a_problem_for_its_last_two_weeks() {
     };
     let own = OwnCertificates::from([("a.example".to_owned(), certificate)]);
 
-    let problem = |now| https_report(&state, &own, now).document.routes.remove(0).problem;
+    let problem = |now| https_report(&state, &own, now).routes.remove(0).problem;
     assert_eq!(problem(DAY - 1), None);
     assert_eq!(
         problem(DAY).unwrap(),

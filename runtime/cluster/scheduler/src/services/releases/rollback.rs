@@ -7,7 +7,7 @@ use berth_wire::cluster::Availability;
 use berth_wire::ids::ServiceId;
 use berth_wire::labels::DEPENDS_ON_LABEL;
 use berth_wire::maps::CollectMap as _;
-use berth_wire::message::{Advised, Fragment, Message};
+use berth_wire::message::{Fragment, Message};
 use berth_wire::releases::{RollbackPlan, RollbackService};
 use berth_wire::transaction::Transaction;
 use serde_json::Value;
@@ -60,7 +60,7 @@ pub fn plan_rollback(
     number: u64,
     hosts: &[SurveyedHost],
     predict_hosts: PredictHosts,
-) -> Result<Advised<RollbackPlan>, CommandError> {
+) -> Result<RollbackPlan, CommandError> {
     let stack = Stack::read(state, name);
     let release = stack.release(number)?;
     let lacks_specs = stack.services_of(release).count() < release.services.len();
@@ -93,9 +93,9 @@ pub fn plan_rollback(
     Ok(plan)
 }
 
-fn warn(plan: &mut Advised<RollbackPlan>, warning: impl Fragment) {
-    let text = plan.record_and_render(warning);
-    plan.document.warnings.push(text);
+fn warn(plan: &mut RollbackPlan, warning: impl Fragment) {
+    let text = plan.remedies.record_and_render(warning);
+    plan.warnings.push(text);
 }
 
 fn cannot_return(name: &str, number: u64, reason: Cause) -> CommandError {
@@ -298,8 +298,8 @@ impl Stack<'_> {
     }
 
     /// The removals and updates that lead to the release, before any check that they can succeed.
-    fn plan_changes(&self, release: &Release) -> Advised<RollbackPlan> {
-        let mut plan = Advised::<RollbackPlan>::default();
+    fn plan_changes(&self, release: &Release) -> RollbackPlan {
+        let mut plan = RollbackPlan::default();
         if !release.is_good() {
             let number = release.number;
             warn(&mut plan, ReleaseCause::ReleaseDidNotSucceed { number });
@@ -311,23 +311,23 @@ impl Stack<'_> {
         }
         for (name, released) in self.services_of(release) {
             let image = &released.revision.image;
-            plan.document.images.insert(image.name.clone(), image.id.clone());
+            plan.images.insert(image.name.clone(), image.id.clone());
             if !self.runs_once(&released.deployment) {
                 self.plan_update(release, name, released, &mut plan);
             }
         }
-        self.keep_stopped(release, &mut plan.document);
+        self.keep_stopped(release, &mut plan);
         self.warn_of_starts(&mut plan);
 
         // `depends_on` includes indirect dependencies, so a service has more of them than any that it depends on.
-        plan.document.services.sort_by_key(|service| service.depends_on.len());
+        plan.services.sort_by_key(|service| service.depends_on.len());
         plan
     }
 
     /// Decides whether a rollback to `release` removes a deployed service, and whether before the updates
     /// (`remove_first`) or after them (`remove_last`). It does if the release lacks the service, or no update can turn
     /// it into the released one. One-time jobs have rules of their own.
-    fn plan_removal(&self, release: &Release, service: &Service, plan: &mut Advised<RollbackPlan>) {
+    fn plan_removal(&self, release: &Release, service: &Service, plan: &mut RollbackPlan) {
         let released = self.released(release, &service.name);
         let is_job_throughout =
             self.runs_once(&service.current) && released.is_none_or(|released| self.runs_once(&released.deployment));
@@ -344,7 +344,7 @@ impl Stack<'_> {
         if let Some(ReleasedService { deployment, .. }) = released {
             let changes_mode = mode_name(&deployment.settings) != mode_name(&service.current.settings);
             if changes_mode || self.runs_once(deployment) {
-                plan.document.remove_first.push(name);
+                plan.remove_first.push(name);
             }
             return;
         }
@@ -356,26 +356,26 @@ impl Stack<'_> {
             .services_of(release)
             .filter(|(name, _)| !self.services.contains_key(*name));
         if recreated.any(|(_, released)| !written_sources(&released.revision.spec).is_disjoint(&written)) {
-            plan.document.remove_first.push(name);
+            plan.remove_first.push(name);
         } else {
-            plan.document.remove_last.push(name);
+            plan.remove_last.push(name);
         }
     }
 
     /// Any update would run a one-time job. So a completed one stays, as the record of what ran last, and a migration
     /// is not cut off. One that waits or has failed must get no further attempt. `is_added` says that the release has
     /// no job of that name.
-    fn plan_later_job(&self, job: &Service, is_added: bool, plan: &mut Advised<RollbackPlan>) {
+    fn plan_later_job(&self, job: &Service, is_added: bool, plan: &mut RollbackPlan) {
         let name = job.name.clone();
         if is_in_first_attempt(self.state, job) {
             warn(plan, ReleaseCause::LaterJobRuns { job: name });
         } else if is_settled(self.state, job) {
             if is_added {
-                plan.document.remove_last.push(name.clone());
+                plan.remove_last.push(name.clone());
             }
             warn(plan, ReleaseCause::LaterJobHasRun { job: name });
         } else {
-            plan.document.remove_first.push(name.clone());
+            plan.remove_first.push(name.clone());
             warn(plan, ReleaseCause::LaterJobRemoved { job: name });
         }
     }
@@ -435,7 +435,7 @@ impl Stack<'_> {
             .retain(|planned| !only_starts(&planned.name) || needed.contains(&planned.name));
     }
 
-    fn warn_of_starts(&self, plan: &mut Advised<RollbackPlan>) {
+    fn warn_of_starts(&self, plan: &mut RollbackPlan) {
         let present = plan
             .services
             .iter()
@@ -447,7 +447,7 @@ impl Stack<'_> {
     }
 
     /// Adds a released service to the plan, unless it runs with that spec already.
-    fn plan_update(&self, release: &Release, name: &str, released: &ReleasedService, plan: &mut Advised<RollbackPlan>) {
+    fn plan_update(&self, release: &Release, name: &str, released: &ReleasedService, plan: &mut RollbackPlan) {
         // A service that is removed first has to be created again.
         let present = self
             .services
@@ -469,7 +469,7 @@ impl Stack<'_> {
             }
         }
 
-        plan.document.services.push(RollbackService {
+        plan.services.push(RollbackService {
             name: name.to_owned(),
             version: present.map(|service| service.generation),
             depends_on: self.all_dependencies(release, released),
@@ -495,18 +495,17 @@ impl Stack<'_> {
     fn make_feasible(
         &self,
         release: &Release,
-        plan: &mut Advised<RollbackPlan>,
+        plan: &mut RollbackPlan,
         predict_hosts: PredictHosts,
     ) -> Result<(), CommandError> {
         // The services that were added since the release may hold a port, a name or capacity, so they all go first.
-        let added = std::mem::take(&mut plan.document.remove_last);
-        plan.document.remove_first.extend(added.iter().cloned());
+        let added = std::mem::take(&mut plan.remove_last);
+        plan.remove_first.extend(added.iter().cloned());
         while let Err(failure) = self.rehearse(release.number, plan, predict_hosts) {
             self.adapt_to_missing_host(release, failure, plan, predict_hosts)?;
         }
 
         // Each of them that turns out not to be in the way goes last again.
-        let plan = &mut plan.document;
         for service in added {
             plan.remove_first.retain(|other| *other != service);
             if self.rehearse(release.number, plan, predict_hosts).is_ok() {
@@ -525,7 +524,7 @@ impl Stack<'_> {
         &self,
         release: &Release,
         failure: RehearsalFailure,
-        plan: &mut Advised<RollbackPlan>,
+        plan: &mut RollbackPlan,
         predict_hosts: PredictHosts,
     ) -> Result<(), CommandError> {
         let state = self.state;
@@ -534,11 +533,7 @@ impl Stack<'_> {
         if !state.hosts.keys().any(is_missing) {
             return Err(cannot_return(&service, release.number, cause));
         }
-        let planned = plan
-            .document
-            .services
-            .iter_mut()
-            .find(|planned| planned.name == service);
+        let planned = plan.services.iter_mut().find(|planned| planned.name == service);
         let (Some(planned), Some(placed), Some(released)) = (planned, placed, self.released(release, &service)) else {
             return Err(cannot_return(&service, release.number, cause));
         };
@@ -566,9 +561,9 @@ impl Stack<'_> {
         if !waits_already {
             return Err(cannot_return(&service, release.number, cause));
         }
-        let reason = plan.record_and_render(cause);
-        plan.document.services.retain(|planned| planned.name != service);
-        plan.document.postponed.insert(service, reason);
+        let reason = plan.remedies.record_and_render(cause);
+        plan.services.retain(|planned| planned.name != service);
+        plan.postponed.insert(service, reason);
         Ok(())
     }
 

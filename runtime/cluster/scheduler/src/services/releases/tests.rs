@@ -137,7 +137,7 @@ impl Shop {
     }
 
     fn plan(&self, number: u64) -> Result<RollbackPlan, CommandError> {
-        plan_rollback(&self.0, "shop", number, &[], |_, _| Vec::new()).map(|plan| plan.document)
+        plan_rollback(&self.0, "shop", number, &[], |_, _| Vec::new())
     }
 
     /// Returns the image of `web` afterwards.
@@ -584,7 +584,7 @@ fn a_missing_host_holds_up_only_what_needs_it() {
     shop.0.apply(&document_key("leases", "id-b"), None, shop.0.index + 1);
     let plan = plan(&shop).unwrap();
     assert!(plan.services.iter().map(|one| one.replicas).eq([Some(2)]));
-    assert_eq!(Vec::from_iter(plan.document.postponed.into_keys()), ["shop_db"]);
+    assert_eq!(Vec::from_iter(plan.postponed.into_keys()), ["shop_db"]);
 }
 
 #[test]

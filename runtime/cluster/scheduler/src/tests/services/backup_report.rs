@@ -47,7 +47,7 @@ fn saving() -> Cluster {
 }
 
 fn report(cluster: &Cluster, elapsed: i64) -> BackupReport {
-    with_excluded(backup_report(&cluster.state, START + elapsed, true), &cluster.state).document
+    with_excluded(backup_report(&cluster.state, START + elapsed, true), &cluster.state)
 }
 
 fn states(cluster: &Cluster, elapsed: i64) -> Vec<&'static str> {

@@ -71,9 +71,7 @@ impl Shop {
     }
 
     fn forecast(&self, steps: &[DeployStep]) -> Forecast {
-        forecast_project(&self.0.cluster.state, "shop", steps, &BTreeSet::new())
-            .unwrap()
-            .document
+        forecast_project(&self.0.cluster.state, "shop", steps, &BTreeSet::new()).unwrap()
     }
 
     fn send(&mut self, steps: &[DeployStep]) {
@@ -262,7 +260,6 @@ fn nothing_starts_without_a_majority_or_the_image() {
     });
     let services = forecast_project(&cluster.state, "shop", &[], &[host_id("c")].into())
         .unwrap()
-        .document
         .services;
     assert_eq!((services[0].losses.len(), services[0].image_source.as_str()), (0, "a"));
     assert_eq!(losses(&services[1]), ["c 0 [Quorum]"]);

@@ -44,7 +44,7 @@ fn timed_job(now: u64, cron: Option<&str>, timeout_ms: Option<u64>) -> Web {
 }
 
 fn schedule(web: &Web) -> ScheduleStatus {
-    summaries(&web.cluster.state, None).remove(0).document.schedule.unwrap()
+    summaries(&web.cluster.state, None).remove(0).schedule.unwrap()
 }
 
 fn last_run(web: &Web) -> Run {

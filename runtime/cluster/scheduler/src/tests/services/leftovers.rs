@@ -10,7 +10,6 @@ fn only_the_last_task_of_a_global_service_is_reported() {
     let losses = |web: &Web| {
         Vec::from_iter(
             leftovers(&web.cluster.state, &host_id("a"), &[], None)
-                .document
                 .losses
                 .into_values()
                 .flatten(),

@@ -89,7 +89,7 @@ fn volume_of_the_same_name_is_used_only_by_order() {
     assert!(check_not_lost(&web.cluster.state, "data").is_err());
     report(&mut web, "c", &["data"]);
     assert_waits(&web, "name on c, which deletes nothing: `berth volume abandon data`");
-    let reasons = explain_service(&web.cluster.state, "web").unwrap().document.reasons;
+    let reasons = explain_service(&web.cluster.state, "web").unwrap().reasons;
     assert!(!reasons.concat().contains("no replica uses"), "{reasons:?}");
     web.cluster
         .set_host_document("c", |host| "a".clone_into(&mut host.name));
@@ -164,9 +164,7 @@ fn slot_without_a_task_keeps_its_own_copy() {
     web.cluster.lose_hosts(&["a"]);
     scale(&mut web, 1);
     assert_waits(&web, "waits for host a, which has its volume data");
-    assert!(
-        explain_service(&web.cluster.state, "web").unwrap().document.reasons[1].starts_with("start a again, or repair")
-    );
+    assert!(explain_service(&web.cluster.state, "web").unwrap().reasons[1].starts_with("start a again, or repair"));
     remove_host(&mut web, "a");
     assert_waits(&web, HAS_LEFT);
 }
@@ -442,10 +440,10 @@ fn unused_copy_is_distinguished_from_the_current_one() {
         owner("b"),
         "web (no replica uses the copy on b; a has the current data of web.1)"
     );
-    let reasons = explain_service(state, "web").unwrap().document.reasons;
+    let reasons = explain_service(state, "web").unwrap().reasons;
     assert_eq!(reasons[1], "b has another volume data, which no replica uses");
     web.cluster.put(&keys::document_key("restored", "c"), Some("true"));
-    let reasons = explain_service(&web.cluster.state, "web").unwrap().document.reasons;
+    let reasons = explain_service(&web.cluster.state, "web").unwrap().reasons;
     assert_eq!(
         reasons[1..],
         ["this may be as of the backup: no report from c since the restore"]
@@ -477,7 +475,7 @@ fn host_of_an_old_copy_creates_the_volume_only_once_it_is_abandoned() {
     assert_eq!([may_create(&web, "c"), may_create(&web, "b")], [[false; 2]; 2]);
     remove_host(&mut web, "b");
     abandon(&mut web, "data");
-    let reasons = explain_service(&web.cluster.state, "web").unwrap().document.reasons;
+    let reasons = explain_service(&web.cluster.state, "web").unwrap().reasons;
     assert!(reasons.concat().contains("berth volume create data"), "{reasons:?}");
     assert_eq!(may_create(&web, "c"), [true; 2]);
     report(&mut web, "c", &[OLD_COPY, "data"]);
@@ -537,6 +535,6 @@ fn scaling_down_names_a_lost_host() {
     web.cluster.lose_hosts(&["a"]);
     assert!(crate::report::unconfirmed_stops(&web.cluster.state, &service_id("web")).is_empty());
     scale(&mut web, 0);
-    let reasons = explain_service(&web.cluster.state, "web").unwrap().document.reasons;
+    let reasons = explain_service(&web.cluster.state, "web").unwrap().reasons;
     assert!(reasons.concat().contains("may still run on a"), "{reasons:?}");
 }

@@ -71,7 +71,7 @@ fn recover_with(web: &mut Web, snapshots: &[Snapshot], is_stopped: bool) -> Reco
     web.engines = [("new", LocalTasks::new())].into();
     web.settle();
     web.wait(MONITOR_MS);
-    report.document
+    report
 }
 
 #[test]

@@ -96,9 +96,7 @@ impl Site {
 
     fn plan(&self, order: &RestoreOrder) -> Result<RestorePlan, String> {
         let state = &self.web.cluster.state;
-        plan_restores(state, &self.snapshots, order, &format!("{:08x}", state.index))
-            .map(|plan| plan.document)
-            .map_err(|error| error.to_string())
+        plan_restores(state, &self.snapshots, order, &format!("{:08x}", state.index)).map_err(|error| error.to_string())
     }
 
     fn default_snapshot(&self) -> String {
@@ -200,10 +198,7 @@ fn a_replica_runs_again_and_the_replaced_copy_stays() {
 fn a_returning_host_gives_up_its_copy_and_its_late_snapshot_is_no_default() {
     let mut site = Site::new(1);
     site.web.cluster.lose_hosts(&["a"]);
-    let reasons = explain_service(&site.web.cluster.state, "web")
-        .unwrap()
-        .document
-        .reasons;
+    let reasons = explain_service(&site.web.cluster.state, "web").unwrap().reasons;
     assert!(reasons.concat().contains("berth volume restore data"), "{reasons:?}");
     site.start(&named(None));
     assert_eq!(site.finish(), [RestorePhase::Done]);

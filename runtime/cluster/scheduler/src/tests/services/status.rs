@@ -114,7 +114,7 @@ fn replica_that_has_finished_is_not_missing() {
 fn task_that_outlives_its_constraint_is_explained() {
     let mut web = Web::create(|spec| spec.settings.replicas = Some(1));
     web.update(|spec| spec.settings.constraints = vec![parse_constraint("node.hostname==z").unwrap()]);
-    let reasons = explain_service(&web.cluster.state, "web").unwrap().document.reasons;
+    let reasons = explain_service(&web.cluster.state, "web").unwrap().reasons;
     assert!(
         reasons[0].ends_with("still runs on a, which no longer meets the constraints"),
         "{reasons:?}"

@@ -3,7 +3,7 @@
 use std::ops::RangeInclusive;
 
 use berth_wire::backups::{PolicyChange, PolicyReport};
-use berth_wire::message::Advised;
+use berth_wire::message::texts_and_remedies;
 use berth_wire::transaction::Transaction;
 
 use crate::causes::{BackupCause, InputCause};
@@ -61,7 +61,7 @@ pub fn change_policy(state: &State, name: &str, change: PolicyChange) -> Result<
 
 /// Describes the policy of a volume.
 #[must_use]
-pub fn report_policy(state: &State, name: &str) -> Advised<PolicyReport> {
+pub fn report_policy(state: &State, name: &str) -> PolicyReport {
     let policy = state.backups.policy(name);
 
     let mut warnings = Vec::new();
@@ -83,14 +83,11 @@ pub fn report_policy(state: &State, name: &str) -> Advised<PolicyReport> {
         warnings.push(BackupCause::BackupsOff);
     }
 
-    let mut advice = Advised::from(());
-    let report = PolicyReport {
+    let (warnings, remedies) = texts_and_remedies(&warnings);
+    PolicyReport {
         volume: name.to_owned(),
         policy,
-        warnings: warnings
-            .iter()
-            .map(|warning| advice.record_and_render(warning))
-            .collect(),
-    };
-    advice.with_document(report)
+        warnings,
+        remedies,
+    }
 }

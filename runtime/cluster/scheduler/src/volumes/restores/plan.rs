@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use berth_wire::ids::{CopyId, HostId};
 use berth_wire::maps::CollectMap as _;
-use berth_wire::message::{Advised, Message};
+use berth_wire::message::{Message, Remedies};
 use berth_wire::restores::{RestoreOrder, RestorePlan};
 
 use super::choice::{History, Version, holders};
@@ -34,7 +34,7 @@ pub fn plan_restores(
     snapshots: &[Snapshot],
     order: &RestoreOrder,
     seed: &str,
-) -> Result<Advised<RestorePlan>, CommandError> {
+) -> Result<RestorePlan, CommandError> {
     let to = order.to.as_deref().map(HostId::new);
     if let Some(target) = &to
         && !state.is_host_ready(target)
@@ -61,22 +61,23 @@ pub fn plan_restores(
         None => return Err(CommandError::invalid(InputCause::RestoreWithoutVolume)),
     }
 
-    let mut advice = Advised::from(());
+    let mut remedies = Remedies::default();
     let plan = RestorePlan {
         id: planner.plan_id,
         restores: planner.restores,
         notes: planner
             .notes
             .iter()
-            .map(|note| advice.record_and_render(note))
+            .map(|note| remedies.record_and_render(note))
             .collect(),
         errors: planner
             .errors
             .iter()
-            .map(|error| advice.record_and_render(error))
+            .map(|error| remedies.record_and_render(error))
             .collect(),
+        remedies,
     };
-    Ok(advice.with_document(plan))
+    Ok(plan)
 }
 
 /// A restore that has no target yet.

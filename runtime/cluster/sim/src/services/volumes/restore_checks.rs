@@ -151,7 +151,7 @@ impl World {
         // No backup has begun since then.
         let time =
             self.unix_time() - i64::try_from(self.now.saturating_sub(RECOVERY_END_MS) / 1_000).expect("a short run");
-        let mut rows = backup_report(state, time, true).document.rows;
+        let mut rows = backup_report(state, time, true).rows;
         rows.retain(|row| row.name != CLUSTER);
         for host in self.hosts.iter().filter(|host| !host.is_gone()) {
             let (id, disk) = (&host.id, &host.engine.disk);

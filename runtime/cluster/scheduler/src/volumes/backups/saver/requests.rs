@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use berth_wire::backups::{SaveState, SaveStatus};
 use berth_wire::ids::HostId;
 use berth_wire::maps::CollectMap as _;
-use berth_wire::message::{Advised, Message, Remedy};
+use berth_wire::message::Message;
 
 use super::Saver;
 use crate::causes::BackupCause;
@@ -21,8 +21,6 @@ const MAX_REQUESTS: usize = 256;
 struct Request {
     id: String,
     volumes: BTreeMap<String, SaveState>,
-    /// What the errors in `volumes` advise.
-    remedies: Vec<Remedy>,
 }
 
 /// A host's requests, oldest first.
@@ -39,35 +37,24 @@ impl Requests {
     }
 
     pub(super) fn begin(&mut self, name: &str) {
-        self.advance(name, &SaveState::Waiting, &Self::BEGUN, &[]);
+        self.advance(name, &SaveState::Waiting, &Self::BEGUN);
     }
 
     pub(super) fn end(&mut self, name: &str, result: &Result<BackupSuccess, BackupFailure>) {
-        match result {
-            Ok(success) => self.advance(name, &Self::BEGUN, &SaveState::Saved(success.clone()), &[]),
-            Err(failure) => self.advance(
-                name,
-                &Self::BEGUN,
-                &SaveState::failed(&failure.message),
-                &failure.remedies,
-            ),
-        }
+        let state = match result {
+            Ok(success) => SaveState::Saved(success.clone()),
+            Err(failure) => SaveState::failed(Message::received(&failure.message, &failure.remedies)),
+        };
+        self.advance(name, &Self::BEGUN, &state);
     }
 
     /// Changes the volume's state in each request where that is `from`.
-    fn advance(&mut self, name: &str, from: &SaveState, to: &SaveState, remedies: &[Remedy]) {
+    fn advance(&mut self, name: &str, from: &SaveState, to: &SaveState) {
         for request in &mut self.0 {
             if let Some(state) = request.volumes.get_mut(name)
                 && state == from
             {
                 state.clone_from(to);
-                let new = Vec::from_iter(
-                    remedies
-                        .iter()
-                        .filter(|remedy| !request.remedies.contains(remedy))
-                        .cloned(),
-                );
-                request.remedies.extend(new);
             }
         }
     }
@@ -88,7 +75,6 @@ impl Saver {
             volumes: requested
                 .map(|(name, _)| (name.clone(), SaveState::Waiting))
                 .collect_map(),
-            remedies: Vec::new(),
         };
 
         if self.requests.0.len() == MAX_REQUESTS {
@@ -100,12 +86,9 @@ impl Saver {
 
     /// The volumes of a request. Those whose job runs are [`SaveState::Copying`].
     #[must_use]
-    pub fn requested(&self, id: &str) -> Option<Advised<&BTreeMap<String, SaveState>>> {
+    pub fn requested(&self, id: &str) -> Option<&BTreeMap<String, SaveState>> {
         let request = self.requests.0.iter().find(|request| request.id == id)?;
-        Some(Advised {
-            document: &request.volumes,
-            remedies: request.remedies.clone(),
-        })
+        Some(&request.volumes)
     }
 
     /// Fails each requested volume that still waits, and that no job would take.
@@ -121,7 +104,7 @@ impl Saver {
                     None => continue,
                 },
             };
-            *state = SaveState::failed(obstacle.text());
+            *state = SaveState::failed(obstacle);
         }
     }
 }
@@ -129,7 +112,7 @@ impl Saver {
 /// A failed status with `error` for each volume of a manual backup on a `host` that could not be asked, as far as the
 /// store knows that host's volumes. Empty `names` ask for all volumes that the host saves.
 #[must_use]
-pub fn unreached_volumes(state: &State, host: &HostId, names: &BTreeSet<String>, error: &str) -> Vec<SaveStatus> {
+pub fn unreached_volumes(state: &State, host: &HostId, names: &BTreeSet<String>, error: &Message) -> Vec<SaveStatus> {
     let records = state.backups.records.values();
     let records: BTreeMap<&str, _> = records
         .filter(|record| record.host == *host && record.volume != CLUSTER)

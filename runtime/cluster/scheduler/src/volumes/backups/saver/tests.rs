@@ -350,7 +350,7 @@ fn member_saves_the_cluster_after_a_deploy_and_keeps_what_can_be_restored() {
     assert_eq!([800, 860].map(|now| host.run_at(now)), ["", CLUSTER]);
     assert_eq!(host.recorded(), names("(cluster) saved"));
     assert_eq!(
-        unreached_volumes(&host.state, &HostId::new("gone"), &names(""), "")[0].volume,
+        unreached_volumes(&host.state, &HostId::new("gone"), &names(""), &"".into())[0].volume,
         "saved"
     );
 }
