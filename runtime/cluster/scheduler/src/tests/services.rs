@@ -20,6 +20,7 @@ mod status;
 mod stopping;
 mod stranded;
 mod traffic;
+mod unreadable;
 mod volume_moves;
 mod volumes;
 mod writers;

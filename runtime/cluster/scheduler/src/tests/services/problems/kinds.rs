@@ -197,7 +197,8 @@ fn forget_observations(web: &mut Web) {
 fn scenes_and_next(kind: ProblemKind) -> (Vec<Scene>, ProblemKind) {
     match kind {
         NoQuorum => (store_scenes(kind), StoreFull),
-        StoreFull => (store_scenes(kind), MemberFailing),
+        StoreFull => (store_scenes(kind), UnreadableDocument),
+        UnreadableDocument => (vec![unreadable_secret()], MemberFailing),
         MemberFailing => (store_scenes(kind), HostLost),
         HostLost => (vec![lost_host()], HostStopped),
         HostStopped => (vec![stopped_host()], HostBehind),
@@ -298,6 +299,14 @@ fn stopped_host() -> Scene {
         web.start_berth("a");
         forget_observations(web);
     })
+}
+
+fn unreadable_secret() -> Scene {
+    scene(
+        Serious,
+        |web| web.put("secret-data", "v1", &json!({ "text": SECRET })),
+        |web| web.put("secret-data", "v1", &Value::Null),
+    )
 }
 
 fn late_host() -> Scene {
