@@ -196,6 +196,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "berth-services",
             "berth-spawn",
             "berth-tls",
+            "berth-upgrade",
             "berth-wire",
         ],
     ),

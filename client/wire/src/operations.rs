@@ -55,23 +55,16 @@ pub struct ContainerAccess {
     pub warnings: Vec<String>,
 }
 
-/// The response of `GET /berth/moves`.
+/// The response of `GET /berth/moves?skipped=1`. Without that parameter, it is only the list of moves.
 #[derive(Debug, Serialize, Deserialize)]
-#[serde(untagged)]
-pub enum RebalancePlan {
-    /// Without `?skipped=1`.
-    Moves(Vec<MoveRow>),
-    /// With it.
-    Explained {
-        /// What would move.
-        moves: Vec<MoveRow>,
-        /// What is left out, and why.
-        #[serde(default)]
-        skipped: Vec<String>,
-        /// The commands that those reasons advise.
-        #[serde(default, skip_serializing_if = "Remedies::is_empty")]
-        remedies: Remedies,
-    },
+pub struct RebalancePlan {
+    /// What would move.
+    pub moves: Vec<MoveRow>,
+    /// What is left out, and why.
+    pub skipped: Vec<String>,
+    /// The commands that those reasons advise.
+    #[serde(default, skip_serializing_if = "Remedies::is_empty")]
+    pub remedies: Remedies,
 }
 
 /// The response of `GET /berth/drains/{host}`.

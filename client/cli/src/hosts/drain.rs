@@ -13,12 +13,12 @@ use berth_wire::message;
 use berth_wire::message::{Message, Remedy};
 use berth_wire::operations::RebalancePlan;
 use berth_wire::reasons::Reason;
-use serde::Deserialize as _;
 use tokio::time::sleep;
 
 use crate::args::{DrainArgs, GlobalFlags, Output, RebalanceArgs};
 use crate::docker::containers::engine_client;
 use crate::docker::output;
+use crate::documents;
 use crate::exit::{FAILED, Failure, Outcome};
 use crate::remedies;
 use crate::terminal::{confirm, eprint_message, print, print_line, print_message};
@@ -388,15 +388,9 @@ impl MoveStatusPrinter {
 
 /// The moves that would even out the hosts, and why other containers are skipped.
 async fn fetch_rebalance_plan(engine: &EngineClient) -> Result<(Vec<MoveRow>, Vec<Message>), Failure> {
-    let response = engine.get_value("/berth/moves?skipped=1").await?;
-    match RebalancePlan::deserialize(&response)? {
-        RebalancePlan::Moves(moves) => Ok((moves, Vec::new())),
-        RebalancePlan::Explained {
-            moves,
-            skipped,
-            remedies,
-        } => Ok((moves, skipped.iter().map(|text| remedies.message(text)).collect())),
-    }
+    let plan: RebalancePlan = documents::get(engine, "/berth/moves?skipped=1").await?;
+    let skipped = plan.skipped.iter().map(|text| plan.remedies.message(text)).collect();
+    Ok((plan.moves, skipped))
 }
 
 /// Prints the moves that would even out the hosts. Once confirmed, executes them in order, up to the first failure.

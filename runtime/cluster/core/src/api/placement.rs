@@ -233,13 +233,13 @@ pub(super) async fn plan_moves(InCluster(joined): InCluster, Query(query): Query
     moves.extend(propose_moves(&state));
     if query.skipped.0 {
         let (skipped, remedies) = texts_and_remedies(skipped_by_rebalance(&state));
-        return json_response(&RebalancePlan::Explained {
+        return json_response(&RebalancePlan {
             moves,
             skipped,
             remedies,
         });
     }
-    json_response(&RebalancePlan::Moves(moves))
+    json_response(&moves)
 }
 
 /// Asks the scheduler to move a container, or the slot `SERVICE_ID.SLOT`, to a host.
