@@ -8,4 +8,5 @@ pub mod build_digests;
 pub mod clients;
 pub mod cluster;
 pub mod engine;
+pub mod https;
 pub mod running_hosts;

@@ -20,7 +20,7 @@ use limits::{CERTIFICATES, CONSECUTIVE_FAILURES, FAILURES, ORDERS};
 
 const HOUR: i64 = 3_600;
 const DAY: i64 = 24 * HOUR;
-/// A record has the times of this many orders, by which a scheduling host of version 0.3.0 limits its own.
+/// A record has the times of this many orders.
 const MAX_ATTEMPTS: usize = 4;
 /// Some names get another DNS answer every minute. After this many orders for that in a day, the next one waits.
 const MAX_DNS_ORDERS_PER_DAY: usize = 3;
@@ -145,9 +145,7 @@ impl<'a> Name<'a> {
             return allowance.clone();
         }
 
-        // Version 0.3.0 stores only the times of the last orders. All have failed, except for an open one.
-        let failed_count = record.attempts.len().saturating_sub(record.order.iter().len());
-        let failed = record.attempts.iter().take(failed_count);
+        let failed = berth_upgrade::https::failed_orders(&record.attempts, record.order.is_some()).iter();
         Allowance {
             failures: failed.fold(0, |full_at, time| FAILURES.take(full_at, *time)),
             ..Allowance::default()
