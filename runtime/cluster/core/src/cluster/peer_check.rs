@@ -33,7 +33,7 @@ type Peers = BTreeMap<String, Option<String>>;
 
 /// Checks that this host can start beside the running hosts of its cluster. Writes nothing, so call it first.
 ///
-/// `network_peers` reads the addresses of the saved cluster network. Only they lead the only member to its gateways.
+/// `network_peers` reads the addresses of the saved cluster network. They name the gateways if no member responds.
 ///
 /// # Errors
 /// If it cannot. The message says what to do.
