@@ -343,7 +343,7 @@ fn old_certificate() -> Scene {
 
 fn network_fault() -> Scene {
     let raise = |web: &mut Web| {
-        let report = &mut web.observed().network.document;
+        let report = &mut web.observed().network;
         let of_host = |host: &str| NetworkFault::OfHost { host: host.to_owned() };
         report.add_problem(of_host("a"), format!("a: cannot open /{SECRET}"));
         report.add_problem(of_host("b"), "b: no response from a".to_owned());
