@@ -31,7 +31,7 @@ fn containers_survive_loss_of_the_journal() {
     assert_eq!(state(), before.replace("ended exited 3", "ended exited 255"));
     let ping = docker.ok(&["exec", "web", "ping", "-c", "1", "-q", "db"]);
     assert!(ping.contains("1 packets received"), "{ping}");
-    // Containers created by an older Berth have no backup `record` file. The engine must leave them running.
+    // The engine must leave a container without a backup `record` file running.
     bench.engine.kill();
     std::fs::remove_dir_all(data.join("journal")).unwrap();
     let ids = container_ids(&data);

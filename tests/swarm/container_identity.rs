@@ -97,7 +97,7 @@ fn the_socket_is_in_every_network_and_returns_with_the_engine() {
         ok("network connect inner inner");
         ok("network disconnect bridge inner");
         ok("exec inner grep keys.berth.internal /etc/hosts");
-        // Without the entry, as in a container of an older engine, DNS has the name.
+        // Without the entry, DNS has the name.
         for name in ["plain", "inner"] {
             let script = format!("echo -n 10.0.0.1 own > /etc/hosts; {GET_VERSION}");
             assert!(docker.ok(&["exec", name, "sh", "-c", &script]).contains("etcdserver"));

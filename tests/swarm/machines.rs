@@ -196,7 +196,7 @@ fn check_machine_subcommands(operator: &SimulatedUser<'_>) {
     );
 }
 
-/// Upgrades `box` from a configuration without a cluster port, as older versions wrote, by following the advice.
+/// Upgrades `box` from a configuration without a cluster port, by following the advice.
 fn check_upgrade_to_cluster_port(operator: &SimulatedUser<'_>) {
     let remove = "berth machine ssh box sudo sed -i /listen-cluster/d /etc/berth/berth.toml";
     operator.shell(remove).ok();

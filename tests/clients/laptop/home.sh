@@ -1,4 +1,4 @@
-# Furnishes the laptop's home. Of the two keys with a forced command, `single` behaves like an older Berth.
+# Furnishes the laptop's home. Of the two keys with a forced command, `single` carries one connection.
 mkdir bin images processes tmp
 touch bin/berth bin/docker
 for key in host-key shell forced single stranger; do ssh-keygen -q -t ed25519 -N '' -f $key; done

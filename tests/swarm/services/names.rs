@@ -106,7 +106,7 @@ fn assert_names_are_kept_for_absent_services(cluster: &Fixture, stack: &Project)
     assert!(client.resolve("api").is_empty() && client.resolve("tasks.api").is_empty());
     assert!(client.resolve("backend").is_empty());
 
-    // A service of an older version has no label, and gets it with its next change.
+    // A service without the label gets it with its next change.
     cluster
         .update("stack_web", "-d --label-rm berth.compose.neighbours")
         .ok();
