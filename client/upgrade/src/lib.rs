@@ -3,6 +3,7 @@
 //!
 //! Data of an earlier format is converted here, when it is loaded. The functions are pure, and work on JSON, so
 //! that this crate needs no type of those that call it.
+#![forbid(unsafe_code)]
 
 pub mod build_digests;
 pub mod clients;

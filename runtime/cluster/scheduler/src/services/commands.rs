@@ -545,7 +545,7 @@ pub(crate) mod tests {
 
     use super::*;
     use crate::model::keys::document_key;
-    use crate::model::{Feature, to_json};
+    use crate::model::to_json;
     use crate::services::parse::parse_spec;
     use crate::services::parse::tests::{cluster, spec_with, spec_with_options};
     use crate::services::standby::missing_images;
