@@ -157,8 +157,11 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "berth-wire",
         ],
     ),
-    ("berth-scheduler", &["berth-plan", "berth-upgrade", "berth-wire"]),
-    ("berth-cluster-sim", &["berth-scheduler", "berth-store", "berth-wire"]),
+    ("berth-cluster-model", &["berth-plan", "berth-upgrade", "berth-wire"]),
+    (
+        "berth-cluster-sim",
+        &["berth-cluster-model", "berth-store", "berth-wire"],
+    ),
     (
         "berth-cluster",
         &[
@@ -171,7 +174,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "berth-history",
             "berth-https",
             "berth-linux",
-            "berth-scheduler",
+            "berth-cluster-model",
             "berth-sdk",
             "berth-services",
             "berth-test-hooks",
@@ -230,7 +233,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "berth-etcd3",
             "berth-grpc",
             "berth-harness",
-            "berth-scheduler",
+            "berth-cluster-model",
             "berth-sdk",
             "berth-wire",
         ],
@@ -313,7 +316,7 @@ const PURE_CRATES: &[&str] = &[
     "server/store/core",
     "server/store/replica",
     "runtime/engine/plan",
-    "runtime/cluster/scheduler",
+    "runtime/cluster/model",
 ];
 
 /// What `cargo metadata` reports about each workspace crate.

@@ -8,10 +8,10 @@ use crate::{assert_no_violations, read_repository_file, repository_files};
 /// The engine's layers, lowest first. Each may depend only on itself and lower layers.
 const ENGINE_LAYERS: [&str; 4] = ["model", "host", "service", "builder"];
 
-/// The scheduler's layers, lowest first.
-const SCHEDULER_LAYERS: [&[&str]; 10] = [
+/// The layers of the cluster's model, lowest first.
+const CLUSTER_MODEL_LAYERS: [&[&str]; 10] = [
     &["causes"],
-    &["model"],
+    &["schema"],
     &["network"],
     &["placement"],
     &["containers", "services"],
@@ -30,7 +30,7 @@ const ACYCLIC_CRATES: [(&str, usize); 8] = [
     ("runtime/engine/core/src", 2),
     ("runtime/engine/buildkit/src", 1),
     ("runtime/engine/docker-api/src", 1),
-    ("runtime/cluster/scheduler/src", 1),
+    ("runtime/cluster/model/src", 1),
     ("server/store/node/src", 1),
 ];
 
@@ -104,13 +104,13 @@ fn engine_layers_depend_only_on_lower_layers() {
 }
 
 #[test]
-fn scheduler_layers_depend_only_on_lower_layers() {
+fn cluster_model_layers_depend_only_on_lower_layers() {
     let rank = |module: &str| {
-        let layer = SCHEDULER_LAYERS.iter().position(|layer| layer.contains(&module));
+        let layer = CLUSTER_MODEL_LAYERS.iter().position(|layer| layer.contains(&module));
         layer.unwrap_or_else(|| panic!("{module} is in no layer"))
     };
     let mut violations = Vec::new();
-    for (module, deps) in module_graph("runtime/cluster/scheduler/src", 1) {
+    for (module, deps) in module_graph("runtime/cluster/model/src", 1) {
         let above = deps.into_iter().filter(|dep| rank(dep) >= rank(&module));
         violations.extend(above.map(|dep| format!("{module} depends on {dep}")));
     }

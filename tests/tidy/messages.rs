@@ -221,7 +221,7 @@ fn the_command_line_quotes_errors_with_their_remedies() {
 }
 
 fn is_rule(path: &Path) -> bool {
-    let Ok(inner) = path.strip_prefix("runtime/cluster/scheduler/src") else {
+    let Ok(inner) = path.strip_prefix("runtime/cluster/model/src") else {
         return false;
     };
     RULES.iter().any(|rules| inner.with_extension("").starts_with(rules))

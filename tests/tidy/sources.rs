@@ -309,7 +309,7 @@ fn the_cluster_reads_documents_as_types() {
     assert_eq!(count_string_indexes(sample), 2);
     let counts: Vec<(usize, PathBuf)> = rust_files()
         .into_iter()
-        .filter(|path| path.starts_with("runtime/cluster/scheduler") || path.starts_with("runtime/cluster/core"))
+        .filter(|path| path.starts_with("runtime/cluster/model") || path.starts_with("runtime/cluster/core"))
         .filter(|path| !is_test_file(path))
         .map(|path| (count_string_indexes(&read_repository_file(&path)), path))
         .filter(|(count, _)| *count > 0)

@@ -5,8 +5,8 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
+use berth_cluster_model::{Request, Rule, Scheduler, State, keys, submit_create_request};
 use berth_harness::{Berth, Hosts, request, request_unix_within, until};
-use berth_scheduler::{Request, Rule, Scheduler, State, keys, submit_create_request};
 use berth_wire::cluster::HostDocument;
 use berth_wire::ids::{ContainerId, HostId};
 use berth_wire::transaction::{Transaction, Write};

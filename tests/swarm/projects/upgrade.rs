@@ -12,7 +12,7 @@ use crate::join::cluster_key_request;
 /// What three hosts of 0.1.0 stored for `upgrade.yaml`.
 const FIXTURE: &str = concat!(
     env!("CARGO_MANIFEST_DIR"),
-    "/runtime/cluster/scheduler/src/tests/c8dbb102.json"
+    "/runtime/cluster/model/src/tests/c8dbb102.json"
 );
 
 /// The store index and value of each of the cluster's keys.

@@ -1,14 +1,14 @@
 //! The agent loop, which reconciles this host's containers with the cluster state. It observes the local
-//! engine and executes the steps that [`berth_scheduler::Agent`] chooses, one at a time per container.
+//! engine and executes the steps that [`berth_cluster_model::Agent`] chooses, one at a time per container.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use berth_cluster_model::services::standby::StandbyImages;
+use berth_cluster_model::{Changes, Container, LocalState, PlacementFailure, ReconcileStep, State};
 use berth_futures::boxed;
-use berth_scheduler::services::standby::StandbyImages;
-use berth_scheduler::{Changes, Container, LocalState, PlacementFailure, ReconcileStep, State};
 use berth_services::announce::RegisteredServices;
 use berth_wire::cluster::Reserved;
 use berth_wire::ids::ContainerId;

@@ -46,7 +46,7 @@ use axum::body::{Body, Bytes, to_bytes};
 use axum::extract::FromRequestParts;
 use axum::response::{IntoResponse, Response};
 use axum::routing::{delete, get, post};
-use berth_scheduler::report::docker::Filters;
+use berth_cluster_model::report::docker::Filters;
 use berth_wire::message::{Fragment, Message};
 use http::request::Parts;
 use http::{HeaderValue, Method, Request, StatusCode, header};

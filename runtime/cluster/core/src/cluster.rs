@@ -19,9 +19,9 @@ use std::time::Duration;
 
 use berth_access::StoreConnector;
 use berth_access_port::AccessPort;
+use berth_cluster_model::budget::MEMORY_BUDGET_ATTRIBUTE;
+use berth_cluster_model::{DEFAULT_PEER_PORT, PEER_PORT_ATTRIBUTE, keys};
 use berth_futures::boxed;
-use berth_scheduler::budget::MEMORY_BUDGET_ATTRIBUTE;
-use berth_scheduler::{DEFAULT_PEER_PORT, PEER_PORT_ATTRIBUTE, keys};
 use berth_sdk::EtcdClient;
 use berth_services::announce::Fencing;
 use berth_wire::cluster::HOSTS_KEY;
@@ -140,7 +140,7 @@ impl ClusterSettings {
         attributes.insert(PEER_PORT_ATTRIBUTE.to_owned(), own.peer_port.to_string());
         attributes.insert(MEMORY_BUDGET_ATTRIBUTE.to_owned(), self.memory_budget.to_string());
         let former = former_ids::read(&self.data_dir, own);
-        attributes.extend(former.map(|ids| (berth_scheduler::FORMER_IDS_ATTRIBUTE.to_owned(), ids)));
+        attributes.extend(former.map(|ids| (berth_cluster_model::FORMER_IDS_ATTRIBUTE.to_owned(), ids)));
         attributes
     }
 }

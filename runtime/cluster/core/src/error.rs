@@ -1,6 +1,6 @@
 //! Cluster errors. Each has an HTTP status and a message that suggests a next step where possible.
 
-use berth_scheduler::CommandError;
+use berth_cluster_model::CommandError;
 use berth_wire::backups::InvalidVolumeName;
 use berth_wire::message::{Fragment, Message};
 use berth_wire::network::CallError;

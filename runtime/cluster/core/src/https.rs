@@ -1,4 +1,4 @@
-//! This host's part in the HTTPS routes. [`berth_scheduler::services::https`] decides, and [`berth_https`] serves.
+//! This host's part in the HTTPS routes. [`berth_cluster_model::services::https`] decides, and [`berth_https`] serves.
 //!
 //! ```text
 //!                 ┌─► routes ─┬─ disk        the network's probes
@@ -27,10 +27,10 @@ use std::collections::BTreeSet;
 use std::net::SocketAddrV4;
 use std::sync::Arc;
 
+use berth_cluster_model::report::https::{https_report, route_reports};
+use berth_cluster_model::services::https::ProxyStatus;
+use berth_cluster_model::{Scope, State};
 use berth_https::{Report, Table};
-use berth_scheduler::report::https::{https_report, route_reports};
-use berth_scheduler::services::https::ProxyStatus;
-use berth_scheduler::{Scope, State};
 use berth_wire::https::HttpsReport;
 use berth_wire::prometheus::Page;
 use tokio::sync::watch;
@@ -148,7 +148,7 @@ impl HttpsAgent {
     }
 
     /// The certificates as this host has them.
-    pub(crate) fn own_certificates(&self) -> berth_scheduler::report::https::OwnCertificates {
+    pub(crate) fn own_certificates(&self) -> berth_cluster_model::report::https::OwnCertificates {
         self.keys.borrow().own.clone()
     }
 

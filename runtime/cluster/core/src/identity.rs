@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, PoisonError};
 
-use berth_scheduler::Agent;
+use berth_cluster_model::Agent;
 use berth_wire::cluster::HostDocument;
 use berth_wire::data::Standing;
 use berth_wire::ids::HostId;

@@ -28,7 +28,7 @@
 //! | `state` | the cluster's documents in the store |
 //! | `local_engine` | the calls of this host's engine that the Docker API lacks |
 //!
-//! `schedule`, `agent` and `network` only carry out what [`berth_scheduler`] decides.
+//! `schedule`, `agent` and `network` only carry out what [`berth_cluster_model`] decides.
 //!
 //! The router proxies a container request as raw bytes, on a dedicated connection. Re-encoding HTTP would
 //! require handling every way in which Docker clients hijack a connection.
@@ -55,11 +55,11 @@ mod state;
 mod transport;
 
 pub use api::{Api, check_label};
+pub use berth_cluster_model::keys::quorum_recovery as quorum_recovery_key;
+pub use berth_cluster_model::problems::MemberFault;
+pub use berth_cluster_model::volumes::mover::Mark;
+pub use berth_cluster_model::{restore_warnings, writes_after_restore};
 pub use berth_exec::https::HttpsConfig;
-pub use berth_scheduler::keys::quorum_recovery as quorum_recovery_key;
-pub use berth_scheduler::problems::MemberFault;
-pub use berth_scheduler::volumes::mover::Mark;
-pub use berth_scheduler::{restore_warnings, writes_after_restore};
 pub use berth_services::key_count::KeyCount;
 pub use berth_volumes::restic;
 pub use berth_volumes::{Thaw, VolumeSettings};

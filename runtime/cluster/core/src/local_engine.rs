@@ -8,7 +8,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use berth_scheduler::volumes::mover::Mark;
+use berth_cluster_model::volumes::mover::Mark;
 use berth_volumes::{Thaw, VolumeSettings};
 use berth_wire::cluster::{CrashLoop, MemoryKill};
 use berth_wire::data::{Cause, Evidence, SaveCount};

@@ -1,4 +1,4 @@
-//! This host's part in the cluster network. [`berth_scheduler::network`] decides, and the engine changes the kernel.
+//! This host's part in the cluster network. [`berth_cluster_model::network`] decides, and the engine changes the kernel.
 //!
 //! ```text
 //!   engine ── status, attachments ──► publish ──► store ── view ──► apply ──► engine, discovery
@@ -23,9 +23,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use berth_scheduler::State;
-use berth_scheduler::network::TunnelDocument;
-use berth_scheduler::services::own_endpoints::OwnEndpoints;
+use berth_cluster_model::State;
+use berth_cluster_model::network::TunnelDocument;
+use berth_cluster_model::services::own_endpoints::OwnEndpoints;
 use berth_wire::ids::HostId;
 use berth_wire::network::{HostNetwork, Mode};
 use berth_wire::prometheus::Page;

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use berth_scheduler::volumes::backups::{
+use berth_cluster_model::volumes::backups::{
     self, BackupState, Contents, Maintenance, RepositoryEntry, Setting, Snapshot, Succession,
 };
 use berth_volumes::pause;

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use berth_scheduler::Scheduler;
+use berth_cluster_model::Scheduler;
 use berth_wire::transaction::Transaction;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until, timeout};

@@ -9,7 +9,7 @@ mod key_ring;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use berth_scheduler::State;
+use berth_cluster_model::State;
 use berth_wire::message;
 
 use crate::error::ClusterError;

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
-use berth_scheduler::keys;
+use berth_cluster_model::keys;
 use berth_sdk::{EtcdClient, KeysCall};
 use berth_services::follow::index_from_not_found_error;
 use berth_wire::cluster::DIRECTORY;

@@ -8,8 +8,8 @@ mod receiver;
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use berth_scheduler::alerts::{AlertSetting, SealedUrl, Timing, put_setting, recording_host};
-use berth_scheduler::{State, keys};
+use berth_cluster_model::alerts::{AlertSetting, SealedUrl, Timing, put_setting, recording_host};
+use berth_cluster_model::{State, keys};
 use berth_wire::cluster::HostDocument;
 use berth_wire::problems::{Problem, ProblemKind, Severity, Subject, SubjectKind};
 use berth_wire::transaction::{Transaction, Write};

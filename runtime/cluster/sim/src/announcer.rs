@@ -1,7 +1,7 @@
 //! Simulates a host's service registration: writes a key for each cluster container running on the host,
 //! under a dedicated lease.
 
-use berth_scheduler::{Placement, is_superseded, keys, placement_precondition};
+use berth_cluster_model::{Placement, is_superseded, keys, placement_precondition};
 use berth_wire::ids::ContainerId;
 use berth_wire::transaction::{Condition, SetWrite, Transaction, Write};
 

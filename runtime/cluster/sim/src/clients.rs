@@ -2,7 +2,7 @@
 
 use std::rc::Rc;
 
-use berth_scheduler::{
+use berth_cluster_model::{
     LocalResource, Request, ReschedulePolicy, ResourceLocation, Rule, State, force_remove_container, keys,
     propose_rebalance, submit_create_request, submit_move_order, withdraw_request,
 };

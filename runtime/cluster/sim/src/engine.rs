@@ -4,7 +4,7 @@
 use std::rc::Rc;
 use std::sync::Arc;
 
-use berth_scheduler::{
+use berth_cluster_model::{
     Agent, Container, ContainerStatus, Instance, PlacementFailure, ReconcileStep, RunState, may_run_on_host,
     pinned_containers_on,
 };

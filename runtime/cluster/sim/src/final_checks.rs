@@ -1,6 +1,6 @@
 //! Checks that run when fault injection stops, and 20 s later.
 
-use berth_scheduler::{Container, RunState, Scheduler, State};
+use berth_cluster_model::{Container, RunState, Scheduler, State};
 use berth_wire::cluster::Availability;
 use berth_wire::ids::{ContainerId, HostId};
 

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::rc::Rc;
 
-use berth_scheduler::{Container, LocalResource, ReconcileStep, ReschedulePolicy, RunState, State};
+use berth_cluster_model::{Container, LocalResource, ReconcileStep, ReschedulePolicy, RunState, State};
 use berth_wire::cluster::{Availability, DIRECTORY};
 use berth_wire::ids::{ContainerId, HostId};
 use berth_wire::transaction::Transaction;

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use berth_scheduler::{Agent, LeaseWrite};
+use berth_cluster_model::{Agent, LeaseWrite};
 use berth_wire::ids::ContainerId;
 
 use crate::injected_bug::InjectedBug;

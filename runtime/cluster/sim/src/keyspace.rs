@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::rc::Rc;
 
-use berth_scheduler::State;
+use berth_cluster_model::State;
 use berth_store::{Command, Condition, Key, Kind, MAX_HISTORY_EVENTS, NodeView, Precondition, Put, Store};
 use berth_wire::cluster::DIRECTORY;
 use berth_wire::ids::{ContainerId, HostId};

@@ -1,6 +1,6 @@
 //! Fault injection for hosts and the store, with per-seed fault rates.
 
-use berth_scheduler::keys;
+use berth_cluster_model::keys;
 use berth_wire::cluster::Availability;
 use berth_wire::transaction::Write;
 use fastrand::Rng;

@@ -2,7 +2,7 @@
 
 use std::rc::Rc;
 
-use berth_scheduler::{LeaseWrite, State};
+use berth_cluster_model::{LeaseWrite, State};
 use berth_store::Kind;
 use berth_wire::cluster::DIRECTORY;
 use berth_wire::ids::HostId;

@@ -2,9 +2,9 @@
 
 use std::mem::discriminant;
 
-use berth_scheduler::services::agent::{LocalTasks, plan_steps};
-use berth_scheduler::services::restore::{SavedServices, services_to_save, write_back};
-use berth_scheduler::{Agent, Changes, Scheduler, State};
+use berth_cluster_model::services::agent::{LocalTasks, plan_steps};
+use berth_cluster_model::services::restore::{SavedServices, services_to_save, write_back};
+use berth_cluster_model::{Agent, Changes, Scheduler, State};
 use berth_wire::transaction::Transaction;
 
 /// Runs a round, and panics if a full one has another result.

@@ -10,8 +10,8 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::rc::Rc;
 use std::time::Duration;
 
-use berth_scheduler::State;
-use berth_scheduler::network::{
+use berth_cluster_model::State;
+use berth_cluster_model::network::{
     Attachments, Prober, TunnelDocument, claim, desired, keep_used_overlays, max_mtu, publish_tunnel, reconcile_claims,
 };
 use berth_wire::ids::ContainerId;

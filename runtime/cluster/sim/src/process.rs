@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
-use berth_scheduler::{LEASE_DAEMON_STOPPED, LeaseClock, Scheduler, State, keys};
+use berth_cluster_model::{LEASE_DAEMON_STOPPED, LeaseClock, Scheduler, State, keys};
 use berth_wire::cluster::HostStatus;
 use berth_wire::transaction::{SetWrite, Transaction, Write};
 

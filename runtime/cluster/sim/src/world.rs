@@ -6,7 +6,7 @@ use std::ops::Range;
 use std::rc::Rc;
 use std::time::Duration;
 
-use berth_scheduler::{LocalState, State};
+use berth_cluster_model::{LocalState, State};
 use berth_wire::cluster::HostDocument;
 use berth_wire::ids::{ContainerId, HostId};
 use fastrand::Rng;
@@ -87,7 +87,7 @@ pub(crate) enum StepSubject {
 }
 
 impl StepSubject {
-    /// Takes the ID that [`berth_scheduler::Agent::reconcile`] returns with a step.
+    /// Takes the ID that [`berth_cluster_model::Agent::reconcile`] returns with a step.
     pub(crate) fn new(container: Option<ContainerId>) -> Self {
         container.map_or(Self::Host, Self::Container)
     }

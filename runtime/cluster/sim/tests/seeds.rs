@@ -5,12 +5,14 @@ use std::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
 
+use berth_cluster_model::services::{
+    self, Desired, Phase, Revision, Service, ServiceStatus, Task, TaskReport, TaskState,
+};
+use berth_cluster_model::{Scheduler, State, keys};
 use berth_cluster_sim::{
     AlertBug, InjectedBug, NetworkBug, Options, Outcome, ServiceBug, ServiceOptions, Workload, run, run_alerts,
     run_services,
 };
-use berth_scheduler::services::{self, Desired, Phase, Revision, Service, ServiceStatus, Task, TaskReport, TaskState};
-use berth_scheduler::{Scheduler, State, keys};
 use berth_wire::ids::{HostId, ServiceId, TaskId};
 use serde_json::{Value, json};
 

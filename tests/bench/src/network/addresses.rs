@@ -6,8 +6,8 @@ use std::os::fd::AsRawFd;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
+use berth_cluster_model::keys::document_key;
 use berth_harness::{Hosts, request, until};
-use berth_scheduler::keys::document_key;
 use berth_wire::transaction::Write;
 use nix::sys::socket::{AddressFamily, MsgFlags, NetlinkAddr, SockFlag, SockType, bind, recv, socket};
 use rustix::net::sockopt::{Timeout, set_socket_timeout};

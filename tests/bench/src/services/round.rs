@@ -4,10 +4,10 @@ use std::net::Ipv4Addr;
 use std::time::Instant;
 
 use anyhow::ensure;
-use berth_scheduler::services::{
+use berth_cluster_model::services::{
     Desired, Phase, Port, Revision, Service, ServiceStatus, Task, TaskReport, TaskState, keys,
 };
-use berth_scheduler::{Scheduler, State};
+use berth_cluster_model::{Scheduler, State};
 use berth_wire::ids::{HostId, ServiceId, TaskId};
 use berth_wire::network::Transport;
 use serde_json::to_string;

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use berth_scheduler::services::{FileMount, SecretKind};
-use berth_scheduler::{Request, State, Stored};
+use berth_cluster_model::services::{FileMount, SecretKind};
+use berth_cluster_model::{Request, State, Stored};
 use berth_wire::docker::container_files::{FIELD, RequestedFiles, STORED_FIELD};
 use berth_wire::docker::service::FileTarget;
 use berth_wire::ids::{ContainerId, ServiceId, TaskId};

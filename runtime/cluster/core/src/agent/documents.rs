@@ -4,7 +4,7 @@ use berth_wire::cluster::Reserved;
 use berth_wire::docker::{ContainerInspect, HostConfig, NetworkResource, PortMap};
 use serde_json::{Map, Value};
 
-pub(crate) use berth_scheduler::volumes::{MAX_INVENTORY_ITEMS, is_anonymous_volume, is_volume_reported};
+pub(crate) use berth_cluster_model::volumes::{MAX_INVENTORY_ITEMS, is_anonymous_volume, is_volume_reported};
 pub(crate) use berth_wire::labels::COMPOSE_PROJECT_LABEL;
 
 /// The driver of networks that span all hosts.

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use berth_scheduler::{LeaseClock, LeaseWrite, State};
+use berth_cluster_model::{LeaseClock, LeaseWrite, State};
 use berth_wire::ids::ContainerId;
 use berth_wire::maps::CollectMap as _;
 use rustix::time::{ClockId, clock_gettime};

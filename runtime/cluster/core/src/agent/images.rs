@@ -9,8 +9,8 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::{Duration, UNIX_EPOCH};
 
+use berth_cluster_model::{Container, Image, Request};
 use berth_futures::boxed;
-use berth_scheduler::{Container, Image, Request};
 use berth_wire::ids::HostId;
 use berth_wire::message;
 use berth_wire::message::Message;

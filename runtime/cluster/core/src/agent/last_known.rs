@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use berth_scheduler::State;
-use berth_scheduler::services::protection::{ProtectedVolumes, stack_names};
+use berth_cluster_model::State;
+use berth_cluster_model::services::protection::{ProtectedVolumes, stack_names};
 use berth_wire::ids::HostId;
 use berth_wire::log_options::LogOptions;
 use berth_wire::maps::CollectMap as _;

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use berth_scheduler::{Instance, LocalResource, LocalState, Request, Requirements, RunState, State};
+use berth_cluster_model::{Instance, LocalResource, LocalState, Request, Requirements, RunState, State};
 use berth_wire::cluster::Reserved;
 use berth_wire::docker::ContainerInspect;
 use berth_wire::ids::ContainerId;

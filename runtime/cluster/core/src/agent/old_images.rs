@@ -6,9 +6,9 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
-use berth_scheduler::services::Revision;
-use berth_scheduler::services::ownership::{Owned, image_owner};
-use berth_scheduler::{Image, State};
+use berth_cluster_model::services::Revision;
+use berth_cluster_model::services::ownership::{Owned, image_owner};
+use berth_cluster_model::{Image, State};
 use berth_wire::clock::parse_rfc3339;
 use berth_wire::docker::ImageSummary;
 use berth_wire::ids::{HostId, empty_as_none};

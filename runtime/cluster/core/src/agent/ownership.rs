@@ -3,10 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use berth_cluster_model::Scope;
+use berth_cluster_model::services::keys;
+use berth_cluster_model::services::ownership::{Owned, is_log_owned};
 use berth_futures::boxed;
-use berth_scheduler::Scope;
-use berth_scheduler::services::keys;
-use berth_scheduler::services::ownership::{Owned, is_log_owned};
 use berth_sdk::KeysCall;
 use berth_services::follow::index_from_not_found_error;
 use berth_wire::ids::{ContainerId, HostId, TaskId};

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::io::ErrorKind;
 use std::net::{IpAddr, Ipv4Addr, TcpListener, UdpSocket};
 
-use berth_scheduler::{Container, Plan};
+use berth_cluster_model::{Container, Plan};
 use berth_wire::docker::PortMap;
 use serde_json::Value;
 

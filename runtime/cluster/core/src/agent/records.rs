@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use berth_scheduler::{
+use berth_cluster_model::{
     Container, Placement, Request, State, UploadedArchive, failover_dependencies_on, is_superseded,
     pinned_containers_on, placement_precondition,
 };

@@ -1,7 +1,7 @@
 //! Handles cluster containers whose record on disk is missing or outdated, as after an old copy of the `cluster`
 //! directory was put back.
 
-use berth_scheduler::{LocalState, State, recorded_generation};
+use berth_cluster_model::{LocalState, State, recorded_generation};
 use berth_wire::ids::ContainerId;
 
 use super::AgentState;

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use berth_scheduler::{LocalResource, Request};
+use berth_cluster_model::{LocalResource, Request};
 use berth_wire::ids::ContainerId;
 use berth_wire::reasons::Pin;
 use serde_json::json;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use berth_scheduler::services::ownership::Owned;
+use berth_cluster_model::services::ownership::Owned;
 use serde::{Deserialize, Serialize};
 
 use super::AgentState;

@@ -4,9 +4,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use berth_scheduler::report::docker::service_document;
-use berth_scheduler::services::{Phase, Service};
-use berth_scheduler::{Changes, State};
+use berth_cluster_model::report::docker::service_document;
+use berth_cluster_model::services::{Phase, Service};
+use berth_cluster_model::{Changes, State};
 use berth_wire::ids::ServiceId;
 use serde::Deserialize;
 
@@ -142,7 +142,7 @@ pub(crate) async fn run(agent: Arc<AgentState>) {
 
 #[cfg(test)]
 mod tests {
-    use berth_scheduler::services::{Change, ServiceStatus, keys};
+    use berth_cluster_model::services::{Change, ServiceStatus, keys};
     use serde_json::json;
 
     use super::*;

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use berth_scheduler::volumes::orders::forget_removed_volume;
-use berth_scheduler::volumes::original_name;
+use berth_cluster_model::volumes::orders::forget_removed_volume;
+use berth_cluster_model::volumes::original_name;
 use berth_wire::docker::EventMessage;
 use tokio::time::sleep;
 

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use berth_scheduler::{ReschedulePolicy, may_run_on_host, recorded_generation};
+use berth_cluster_model::{ReschedulePolicy, may_run_on_host, recorded_generation};
 use berth_wire::ids::ContainerId;
 
 use super::AgentState;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use berth_scheduler::{ContainerStatus, Health, LocalResource, Request, Requirements, RunState};
+use berth_cluster_model::{ContainerStatus, Health, LocalResource, Request, Requirements, RunState};
 use berth_wire::cluster::Reserved;
 use berth_wire::docker::ContainerInspect;
 use berth_wire::maps::CollectMap as _;
@@ -217,7 +217,7 @@ mod tests {
         ] {
             let mut request = Request::default();
             request.requirements.bound = Some(Pin::volume("data"));
-            request.pins.push(berth_scheduler::ResourceLocation {
+            request.pins.push(berth_cluster_model::ResourceLocation {
                 tie: LocalResource::Host,
                 subject,
                 hosts: Vec::new(),

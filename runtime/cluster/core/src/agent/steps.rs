@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use berth_scheduler::{Container, Request, State, must_keep_subnet};
+use berth_cluster_model::{Container, Request, State, must_keep_subnet};
 use berth_wire::docker::{ContainerInspect, NetworkResource};
 use berth_wire::ids::{ContainerId, HostId};
 use berth_wire::maps::CollectMap as _;

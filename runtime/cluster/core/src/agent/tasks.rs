@@ -23,10 +23,10 @@ use std::mem::{Discriminant, discriminant};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use berth_cluster_model::Changes;
+use berth_cluster_model::services::agent::{TaskStep, plan_steps, registration_fence};
+use berth_cluster_model::services::restore::{services_to_save, write_back};
 use berth_futures::boxed;
-use berth_scheduler::Changes;
-use berth_scheduler::services::agent::{TaskStep, plan_steps, registration_fence};
-use berth_scheduler::services::restore::{services_to_save, write_back};
 use berth_wire::ids::{ContainerId, TaskId};
 use berth_wire::maps::CollectMap as _;
 use tokio::task::{Id, JoinError, JoinSet};

@@ -13,8 +13,8 @@ use std::io;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use berth_scheduler::volumes::evidence::about_copy;
-use berth_scheduler::volumes::mover::{LocalVolumes, Mark, MoverStep, plan_steps};
+use berth_cluster_model::volumes::evidence::about_copy;
+use berth_cluster_model::volumes::mover::{LocalVolumes, Mark, MoverStep, plan_steps};
 use berth_volumes::pause;
 use berth_wire::ids::CopyId;
 use berth_wire::message::{Fragment, Message, MessageError};

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use axum::Router;
 use axum::body::Bytes;
 use axum::routing::get;
-use berth_scheduler::State;
-use berth_scheduler::alerts::{AlertSetting, Channel, SealedUrl, put_setting, queue_test};
+use berth_cluster_model::State;
+use berth_cluster_model::alerts::{AlertSetting, Channel, SealedUrl, put_setting, queue_test};
 use berth_wire::alerts::{Alert, AlertSettingRequest, AlertStatus, ReceiverStatus};
 
 use super::{ApiResult, InCluster, json_response, parse};
@@ -83,7 +83,7 @@ async fn change_setting(InCluster(joined): InCluster, body: Bytes) -> ApiResult 
             heartbeat: heartbeat.apply(old.heartbeat),
             has_details: request.notify_details.unwrap_or(old.has_details),
         };
-        Ok::<_, berth_scheduler::CommandError>(put_setting(state, &setting))
+        Ok::<_, berth_cluster_model::CommandError>(put_setting(state, &setting))
     };
     joined.store.commit_guarded(&decide).await?;
 

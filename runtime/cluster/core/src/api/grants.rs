@@ -8,7 +8,7 @@ use axum::body::Bytes;
 use axum::extract::{Path, Query, State};
 use axum::routing::{delete, get};
 use berth_access::audit;
-use berth_scheduler::grants;
+use berth_cluster_model::grants;
 use berth_wire::access::Identity;
 use berth_wire::grants::{Grant, GrantResponse};
 use berth_wire::message;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use berth_scheduler::keys;
+use berth_cluster_model::keys;
 use berth_sdk::GetOptions;
 use berth_wire::cluster::{HostDetails, HostRow};
 use berth_wire::ids::HostId;

@@ -2,11 +2,11 @@
 
 use axum::body::Bytes;
 use axum::extract::Query;
+use berth_cluster_model::services::Secret;
+use berth_cluster_model::services::https::{certificate_users, put_setting};
+use berth_cluster_model::services::parse::ParsedSpec;
+use berth_cluster_model::{CommandError, State};
 use berth_https::CertificateInfo;
-use berth_scheduler::services::Secret;
-use berth_scheduler::services::https::{certificate_users, put_setting};
-use berth_scheduler::services::parse::ParsedSpec;
-use berth_scheduler::{CommandError, State};
 use berth_wire::https::{CERTIFICATE_LABEL, HttpsSetting, HttpsSettingRequest};
 use berth_wire::ids::ServiceId;
 use berth_wire::text::decode_lossy;
@@ -47,7 +47,7 @@ pub(super) async fn change_setting(InCluster(joined): InCluster, body: Bytes) ->
             acme_email: request.acme_email.unwrap_or(old.acme_email),
             trust: request.trust.unwrap_or(old.trust),
         };
-        Ok::<_, berth_scheduler::CommandError>(put_setting(state, &setting))
+        Ok::<_, berth_cluster_model::CommandError>(put_setting(state, &setting))
     };
     joined.store.commit_guarded(&decide).await?;
     json_response(&())

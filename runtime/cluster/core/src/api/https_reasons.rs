@@ -5,9 +5,9 @@ use std::cmp::Reverse;
 use std::sync::Arc;
 use std::time::Duration;
 
+use berth_cluster_model::State;
 use berth_futures::boxed;
 use berth_https::ReasonCount;
-use berth_scheduler::State;
 use berth_wire::https::{HttpsReport, ReasonReport};
 use berth_wire::ids::HostId;
 use serde::Deserialize;

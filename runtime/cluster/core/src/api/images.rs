@@ -6,7 +6,7 @@ use axum::Router;
 use axum::body::Bytes;
 use axum::extract::Path;
 use axum::routing::{get, post};
-use berth_scheduler::services::images::of_project;
+use berth_cluster_model::services::images::of_project;
 
 use super::{ApiResult, InCluster, json_response, parse};
 use crate::cluster::Cluster;

@@ -7,7 +7,7 @@ use axum::Router;
 use axum::body::Bytes;
 use axum::extract::State;
 use axum::routing::post;
-use berth_scheduler::volumes::inspection::Inspections;
+use berth_cluster_model::volumes::inspection::Inspections;
 use berth_wire::ids::HostId;
 use http::Method;
 use serde_json::json;

@@ -6,8 +6,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use axum::Router;
 use axum::extract::Path;
 use axum::routing::post;
-use berth_scheduler::State;
-use berth_scheduler::services::jobs::runs::run_now;
+use berth_cluster_model::State;
+use berth_cluster_model::services::jobs::runs::run_now;
 use berth_wire::jobs::BegunRun;
 
 use super::{ApiResult, InCluster, json_response};

@@ -1,7 +1,7 @@
 //! API handler for `berth cluster set --log-opt`.
 
 use axum::body::Bytes;
-use berth_scheduler::{check_log_config, keys};
+use berth_cluster_model::{check_log_config, keys};
 use berth_wire::docker::LogConfig;
 use berth_wire::transaction::{Transaction, Write};
 

@@ -2,7 +2,7 @@
 
 use axum::body::Bytes;
 use axum::extract::Path;
-use berth_scheduler::keys;
+use berth_cluster_model::keys;
 use berth_sdk::{DeleteOptions, GetOptions, SdkError, SetOptions};
 use berth_services::error_codes::KEY_EXISTS;
 use berth_wire::cluster::{DIRECTORY, Machine};

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use axum::body::Bytes;
 use axum::extract::Query;
-use berth_scheduler::services::Port;
+use berth_cluster_model::services::Port;
 use berth_wire::ids::{HostId, ServiceId};
 use berth_wire::maps::CollectMap as _;
 use berth_wire::network::{Cidr, Mode, NetworkReport, NetworkSetting, port_key};

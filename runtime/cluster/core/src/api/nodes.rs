@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use axum::body::Bytes;
 use axum::extract::{Path, Query, State};
-use berth_scheduler::StoredHostSettings;
+use berth_cluster_model::StoredHostSettings;
 use berth_wire::clock;
 use berth_wire::cluster::{Availability, HostRow, HostSettings, SettingsChange};
 use berth_wire::ids::HostId;

@@ -8,11 +8,11 @@ use axum::Router;
 use axum::body::Bytes;
 use axum::extract::{Path, State};
 use axum::routing::{get, post};
-use berth_scheduler::volumes::backups::Snapshot;
-use berth_scheduler::volumes::mover::Mark;
-use berth_scheduler::volumes::orders::check_creation;
-use berth_scheduler::volumes::promotion::{Listings, PromoteOptions, Promotion, plan_promotion};
-use berth_scheduler::volumes::{VolumeMove, is_volume_reported, old_copy_name, original_name};
+use berth_cluster_model::volumes::backups::Snapshot;
+use berth_cluster_model::volumes::mover::Mark;
+use berth_cluster_model::volumes::orders::check_creation;
+use berth_cluster_model::volumes::promotion::{Listings, PromoteOptions, Promotion, plan_promotion};
+use berth_cluster_model::volumes::{VolumeMove, is_volume_reported, old_copy_name, original_name};
 use berth_wire::clock::parse_rfc3339;
 use berth_wire::ids::{CopyId, HostId};
 use berth_wire::maps::CollectMap as _;
@@ -157,7 +157,7 @@ async fn record_promotion(joined: &JoinedHost, plan: &Promotion, copy: &CopyId) 
         return None;
     }
 
-    let decide = |state: &berth_scheduler::State| Ok(plan.record(state, copy, now()).0);
+    let decide = |state: &berth_cluster_model::State| Ok(plan.record(state, copy, now()).0);
     if let Err(error) = joined.store.commit_guarded(&decide).await {
         return Some(message!(
             "the cluster's store has not recorded what this copy replaces: {}",

@@ -4,10 +4,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use berth_scheduler::report::backups::{backup_report, data_of_services, with_excluded};
-use berth_scheduler::report::stacks::summaries;
-use berth_scheduler::services::releases;
-use berth_scheduler::{Container, ContainerState, StoredStatus};
+use berth_cluster_model::report::backups::{backup_report, data_of_services, with_excluded};
+use berth_cluster_model::report::stacks::summaries;
+use berth_cluster_model::services::releases;
+use berth_cluster_model::{Container, ContainerState, StoredStatus};
 use berth_wire::backups::report::{BackupReport, BackupRow};
 use berth_wire::causes::exit_suffix;
 use berth_wire::cluster::{HostDetails, HostRow};

@@ -1,7 +1,7 @@
 //! API handler for a host that cannot read by itself what services own on it.
 
 use axum::extract::Path;
-use berth_scheduler::services::ownership::Owned;
+use berth_cluster_model::services::ownership::Owned;
 use berth_wire::ids::HostId;
 
 use super::{ApiResult, InCluster, json_response};

@@ -5,13 +5,13 @@ use std::time::Duration;
 
 use axum::body::Bytes;
 use axum::extract::{Path, Query, State};
-use berth_futures::boxed;
-use berth_scheduler::report::{
+use berth_cluster_model::report::{
     explain_placements, explain_rejection, explain_service, explain_slots, skipped_by_rebalance,
 };
-use berth_scheduler::services::rebalance::{order_move, propose_moves};
-use berth_scheduler::volumes::commands::check_drainable;
-use berth_scheduler::{StoredHostSettings, keys, propose_rebalance, submit_move_order};
+use berth_cluster_model::services::rebalance::{order_move, propose_moves};
+use berth_cluster_model::volumes::commands::check_drainable;
+use berth_cluster_model::{StoredHostSettings, keys, propose_rebalance, submit_move_order};
+use berth_futures::boxed;
 use berth_sdk::{GetOptions, SetOptions};
 use berth_wire::cluster::{Availability, HostRow, MoveRow, Strategy};
 use berth_wire::ids::HostId;
@@ -47,7 +47,7 @@ const MAX_LABEL_BYTES: usize = 64 << 10;
 /// # Errors
 /// Fails if the name is invalid or reserved.
 pub fn check_label(name: &str) -> Result<(), ClusterError> {
-    let rule = berth_scheduler::Rule::parse(&format!("{name}==x"));
+    let rule = berth_cluster_model::Rule::parse(&format!("{name}==x"));
     if rule.is_ok_and(|rule| rule.key() == name) && !name.eq_ignore_ascii_case("node") {
         return Ok(());
     }
@@ -248,7 +248,7 @@ pub(super) async fn request_move(InCluster(joined): InCluster, body: Bytes) -> A
     let MoveRow { id: reference, to, .. } = parse(&body)?;
     let to = joined.find_host_id(&to)?;
     if reference.contains('.') {
-        let decide = |state: &berth_scheduler::State| order_move(state, &reference, &to);
+        let decide = |state: &berth_cluster_model::State| order_move(state, &reference, &to);
         return json_response(&joined.store.commit_guarded(&decide).await?);
     }
 

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use axum::Router;
 use axum::extract::{Path, State as Shared};
 use axum::routing::{get, post};
-use berth_scheduler::State;
-use berth_scheduler::services::protection;
+use berth_cluster_model::State;
+use berth_cluster_model::services::protection;
 use berth_wire::stacks::FormerStacks;
 use serde_json::Value;
 

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use axum::Router;
 use axum::extract::{Path, Query};
 use axum::routing::get;
-use berth_scheduler::report::stacks;
-use berth_scheduler::services::binds::current_record;
+use berth_cluster_model::report::stacks;
+use berth_cluster_model::services::binds::current_record;
 use berth_wire::message::Remedies;
 use berth_wire::stacks::StackStatus;
 use serde::Deserialize;
@@ -60,7 +60,7 @@ async fn describe(joined: &JoinedHost, stack: Option<&str>, query: &SocketQuery)
     let view = joined.agent.with_refused_reports(view);
 
     let this_host = view.hosts.get(&joined.identity.id).into_iter();
-    let former_ids = this_host.flat_map(|host| berth_scheduler::former_ids(host));
+    let former_ids = this_host.flat_map(|host| berth_cluster_model::former_ids(host));
 
     let protected = view.services.protections.keys();
     let protected = protected.filter(|project| stack.is_none_or(|name| name == project.as_str()));

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use axum::body::Bytes;
 use axum::extract::{Query, State};
-use berth_scheduler::StoredHostSettings;
+use berth_cluster_model::StoredHostSettings;
 use berth_wire::cluster::Availability;
 use berth_wire::message;
 use berth_wire::message::{Fragment, Message, Remedies, texts_and_remedies};
@@ -42,7 +42,7 @@ impl Cluster {
                 .iter()
                 .map(|conflict| remedies.record_and_render(conflict)),
         );
-        warnings.extend(berth_scheduler::budget::warning(&view).map(|warning| remedies.record_and_render(warning)));
+        warnings.extend(berth_cluster_model::budget::warning(&view).map(|warning| remedies.record_and_render(warning)));
         for warning in joined.store.warnings(&view, &joined.identity.id) {
             warnings.push(remedies.record_and_render(warning));
         }

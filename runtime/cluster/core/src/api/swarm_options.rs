@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use berth_scheduler::network::RANGE_PREFIX_LENGTHS;
+use berth_cluster_model::network::RANGE_PREFIX_LENGTHS;
 use berth_services::announce::LEASE_HEARTBEAT_INTERVAL;
 use berth_wire::cluster::Availability;
 use berth_wire::docker::nullable;

@@ -6,7 +6,7 @@ use axum::Router;
 use axum::body::Bytes;
 use axum::extract::Query;
 use axum::routing::get;
-use berth_scheduler::UnreadableDocument;
+use berth_cluster_model::UnreadableDocument;
 use serde::Deserialize;
 use serde_json::{Value, json};
 

@@ -1,4 +1,4 @@
-//! Records problems in the store, and sends alerts and heartbeats. [`berth_scheduler::alerts`] decides.
+//! Records problems in the store, and sends alerts and heartbeats. [`berth_cluster_model::alerts`] decides.
 //!
 //! Each job has its own loop, so a receiver that hangs delays only the next request to its URL.
 
@@ -9,8 +9,8 @@ mod sender;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use berth_scheduler::State;
-use berth_scheduler::alerts::{Channel, Recorder, Timing, recording_host};
+use berth_cluster_model::State;
+use berth_cluster_model::alerts::{Channel, Recorder, Timing, recording_host};
 use berth_test_hooks::HOOKS;
 use berth_wire::clock::NANOS_PER_SECOND;
 use berth_wire::problems::ProblemList;

@@ -4,8 +4,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use berth_scheduler::keys;
-use berth_scheduler::volumes::backups::retire_repository;
+use berth_cluster_model::keys;
+use berth_cluster_model::volumes::backups::retire_repository;
 use berth_sdk::{DeleteOptions, SetOptions};
 use berth_wire::cluster::HostDocument;
 use berth_wire::ids::HostId;

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use berth_scheduler::volumes::evidence::about_start;
-use berth_scheduler::volumes::namesakes::check_local_user;
+use berth_cluster_model::volumes::evidence::about_start;
+use berth_cluster_model::volumes::namesakes::check_local_user;
 use berth_wire::data::{Evidence, Standing};
 use berth_wire::ids::{ContainerId, CopyId};
 use berth_wire::message::Message;

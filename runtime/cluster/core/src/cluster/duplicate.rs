@@ -54,7 +54,7 @@ async fn find_original(dir: &ClusterDir, own: &LocalHostConfig) -> Option<String
 
     // Look up this host's address in the store: while this machine was off, a clone of it may have registered
     // under the same host ID at another address.
-    let target = format!("/v2/keys{}", berth_scheduler::keys::document_key("hosts", &own.id));
+    let target = format!("/v2/keys{}", berth_cluster_model::keys::document_key("hosts", &own.id));
     let lookup = send_to_any_member(&transport, &own.key, &own.peers, Method::GET, &target, String::new());
     let recorded = timeout(LOOKUP_TIMEOUT, lookup).await.ok().and_then(|response| {
         let event: Event = response.ok()?.json().ok()?;

@@ -13,8 +13,8 @@ mod timeline;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use berth_cluster_model::problems::is_disk_full;
 use berth_history::{DAY_SECONDS, Days, Launch, Record};
-use berth_scheduler::problems::is_disk_full;
 use berth_wire::duration;
 use berth_wire::history::{Entry, EntryKind};
 use berth_wire::ids::HostId;

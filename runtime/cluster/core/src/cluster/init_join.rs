@@ -38,7 +38,7 @@ use crate::network::report::remote_machines;
 use crate::remedies;
 use crate::state::commit::{HostWrite, write_error, write_host};
 use crate::transport::tls::{PeerService, PeerTransport, fingerprint};
-use berth_scheduler::keys::document_key as key;
+use berth_cluster_model::keys::document_key as key;
 
 /// Lifetime of a join token.
 const JOIN_TOKEN_TTL_SECS: u64 = 86_400;

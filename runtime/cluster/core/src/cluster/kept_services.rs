@@ -5,10 +5,10 @@
 
 use std::collections::BTreeSet;
 
-use berth_scheduler::network::change_setting;
-use berth_scheduler::services::protection::check_discard;
-use berth_scheduler::services::writers::sole_writers;
-use berth_scheduler::{State, StoredHostSettings, keys};
+use berth_cluster_model::network::change_setting;
+use berth_cluster_model::services::protection::check_discard;
+use berth_cluster_model::services::writers::sole_writers;
+use berth_cluster_model::{State, StoredHostSettings, keys};
 use berth_sdk::EtcdClient;
 use berth_wire::cluster::{Availability, DIRECTORY};
 use berth_wire::docker::ContainerSummary;
@@ -224,7 +224,7 @@ impl Cluster {
     /// Keeps a project's protection from returning with the kept services.
     pub(super) fn unprotect_kept(&self, project: &str) -> Result<(), ClusterError> {
         let mut kept = self.kept_services()?;
-        let protection = berth_scheduler::services::keys::protection(project);
+        let protection = berth_cluster_model::services::keys::protection(project);
         let Some(position) = kept.documents.iter().position(|(key, _)| *key == protection) else {
             return Ok(());
         };

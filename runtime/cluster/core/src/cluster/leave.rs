@@ -4,12 +4,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use berth_scheduler::keys::document_key as key;
-use berth_scheduler::services::binds::before_host_removal;
-use berth_scheduler::services::constraints::stranded_services;
-use berth_scheduler::services::protection::check_giving_up;
-use berth_scheduler::volumes::orders::{abandon_on_host, check_removal, departing_volumes, record_removal};
-use berth_scheduler::{Container, Scope, State};
+use berth_cluster_model::keys::document_key as key;
+use berth_cluster_model::services::binds::before_host_removal;
+use berth_cluster_model::services::constraints::stranded_services;
+use berth_cluster_model::services::protection::check_giving_up;
+use berth_cluster_model::volumes::orders::{abandon_on_host, check_removal, departing_volumes, record_removal};
+use berth_cluster_model::{Container, Scope, State};
 use berth_sdk::{EtcdClient, SdkError};
 use berth_services::key_count::KeyCount;
 use berth_wire::cluster::{DIRECTORY, HostDocument};

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use berth_scheduler::{Changes, Scope, version};
+use berth_cluster_model::{Changes, Scope, version};
 use berth_sdk::query_of;
 use berth_upgrade::cluster::host_config_format;
 use berth_wire::cluster::{HOSTS_KEY, HostDocument};
@@ -259,7 +259,7 @@ async fn update_host_record(joined: &JoinedHost) -> Result<(), ClusterError> {
         return Ok(());
     };
 
-    let key = berth_scheduler::keys::document_key("hosts", &joined.identity.id);
+    let key = berth_cluster_model::keys::document_key("hosts", &joined.identity.id);
     if **known == document && view.unreadable_at(&key).is_none() {
         return Ok(());
     }
@@ -275,7 +275,7 @@ async fn publish_new_address(joined: &JoinedHost, document: &HostDocument) -> Re
     let body = query_of(&[("value", &serde_json::to_string(document).unwrap_or_default())]);
     let target = format!(
         "/v2/keys{}?prevExist=true",
-        berth_scheduler::keys::document_key("hosts", &joined.identity.id)
+        berth_cluster_model::keys::document_key("hosts", &joined.identity.id)
     );
     let members = joined.identity.local_config().peers;
     let secret = joined.identity.local_config().key;

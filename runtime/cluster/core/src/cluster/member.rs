@@ -80,7 +80,12 @@ pub(super) async fn remove_incomplete_members(
     let urls: Vec<String> = gateways
         .iter()
         .filter(|host| !shares_address(host))
-        .map(|host| format!("https://{}", host_port(&host.address, berth_scheduler::peer_port(host))))
+        .map(|host| {
+            format!(
+                "https://{}",
+                host_port(&host.address, berth_cluster_model::peer_port(host))
+            )
+        })
         .collect();
     if urls.is_empty() {
         return Ok(());

@@ -1,9 +1,9 @@
 //! Gives the engine the owners of its volumes, images and networks, inside a cluster and after leaving one.
 
-use berth_scheduler::Scope;
-use berth_scheduler::services::ownership::Owned;
-use berth_scheduler::services::protection::ProtectedVolumes;
-use berth_scheduler::volumes::orders::{check_creation, check_replacement};
+use berth_cluster_model::Scope;
+use berth_cluster_model::services::ownership::Owned;
+use berth_cluster_model::services::protection::ProtectedVolumes;
+use berth_cluster_model::volumes::orders::{check_creation, check_replacement};
 use berth_wire::ids::ContainerId;
 use berth_wire::message;
 use berth_wire::message::{Message, Remedy};

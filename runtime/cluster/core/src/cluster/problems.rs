@@ -1,4 +1,4 @@
-//! This host's list of problems. [`berth_scheduler::problems`] decides, and this module gathers what that needs.
+//! This host's list of problems. [`berth_cluster_model::problems`] decides, and this module gathers what that needs.
 //!
 //! A request gets a list that is made for it. Subscribers share one that follows the changes, and that costs nothing
 //! while there is none.
@@ -12,9 +12,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
+use berth_cluster_model::MemoryKill;
+use berth_cluster_model::problems::Tracker;
 use berth_futures::boxed;
-use berth_scheduler::MemoryKill;
-use berth_scheduler::problems::Tracker;
 use berth_services::announce::LEASE_HEARTBEAT_INTERVAL;
 use berth_services::follow::time_until_aligned_tick;
 use berth_services::registrations::SharedServiceCache;

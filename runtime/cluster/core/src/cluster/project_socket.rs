@@ -5,7 +5,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use berth_scheduler::State;
+use berth_cluster_model::State;
 use berth_wire::ids::{ContainerId, TaskId};
 use berth_wire::labels::{ALIAS_LABEL, COMPOSE_PROJECT_LABEL, ONE_OFF_LABEL};
 use tokio::net::UnixStream;

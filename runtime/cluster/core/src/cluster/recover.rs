@@ -9,9 +9,9 @@ use std::fs::{self, File};
 use std::os::unix::fs::MetadataExt as _;
 use std::sync::Arc;
 
-use berth_scheduler::State;
-use berth_scheduler::recovery::{Recovery, choose_snapshot, read_state};
-use berth_scheduler::volumes::backups::{Setting, Snapshot};
+use berth_cluster_model::State;
+use berth_cluster_model::recovery::{Recovery, choose_snapshot, read_state};
+use berth_cluster_model::volumes::backups::{Setting, Snapshot};
 use berth_volumes::pause::wait_at;
 use berth_volumes::restic::{Progress, Restic};
 use berth_wire::cluster::HostDocument;
@@ -47,7 +47,7 @@ struct Preparation<'a> {
     request: &'a RecoveryRequest,
     restic: Restic,
     snapshots: Vec<Snapshot>,
-    successions: Vec<berth_scheduler::volumes::backups::Succession>,
+    successions: Vec<berth_cluster_model::volumes::backups::Succession>,
     scratch: ScratchDir,
 }
 

@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use berth_scheduler::keys;
+use berth_cluster_model::keys;
 use berth_sdk::{GetOptions, SetOptions};
 use berth_tls::validity_period;
 use rustls_pki_types::CertificateDer;

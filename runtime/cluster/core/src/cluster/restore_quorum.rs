@@ -7,9 +7,9 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use berth_scheduler::keys;
-use berth_scheduler::volumes::backups::start_epoch;
-use berth_scheduler::volumes::is_anonymous_volume;
+use berth_cluster_model::keys;
+use berth_cluster_model::volumes::backups::start_epoch;
+use berth_cluster_model::volumes::is_anonymous_volume;
 use berth_sdk::{SdkError, SetOptions};
 use berth_volumes::pause::wait_at;
 use berth_wire::cluster::HostDocument;

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use berth_scheduler::keys::document_key;
+use berth_cluster_model::keys::document_key;
 use berth_wire::message;
 use berth_wire::message::Message;
 use http::Method;

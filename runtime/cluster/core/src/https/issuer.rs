@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use berth_cluster_model::services::https::renewal::{Name, Step, clean_up};
+use berth_cluster_model::{Scope, State};
 use berth_futures::{boxed, spawn_blocking};
-use berth_scheduler::services::https::renewal::{Name, Step, clean_up};
-use berth_scheduler::{Scope, State};
 use berth_wire::https::HttpsSetting;
 use tokio::sync::Mutex;
 use tokio::task::JoinSet;

@@ -4,10 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use berth_cluster_model::State;
+use berth_cluster_model::report::https::{OwnCertificate, OwnCertificates};
+use berth_cluster_model::services::https::Owner;
 use berth_https::{CertificateInfo, check_certificate};
-use berth_scheduler::State;
-use berth_scheduler::report::https::{OwnCertificate, OwnCertificates};
-use berth_scheduler::services::https::Owner;
 use berth_wire::data::Standing;
 use berth_wire::text::decode_lossy;
 use tokio::time::sleep;
@@ -32,7 +32,7 @@ pub(super) struct Keys {
     pub(super) is_loaded: bool,
     /// Whether any name is routed. Behind a load balancer, a host may serve without a single certificate.
     has_names: bool,
-    /// See [`berth_scheduler::services::https::ProxyStatus::newest`].
+    /// See [`berth_cluster_model::services::https::ProxyStatus::newest`].
     pub(super) newest: i64,
     pub(super) own: OwnCertificates,
     pub(super) users: UserFiles,

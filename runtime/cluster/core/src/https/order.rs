@@ -5,10 +5,10 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use berth_cluster_model::State;
+use berth_cluster_model::services::https::renewal::{Name, Step, is_challenge_everywhere, write_account};
+use berth_cluster_model::services::https::{self as stored, Certificate, Failure, FailureKind, NameRecord};
 use berth_https::check_certificate;
-use berth_scheduler::State;
-use berth_scheduler::services::https::renewal::{Name, Step, is_challenge_everywhere, write_account};
-use berth_scheduler::services::https::{self as stored, Certificate, Failure, FailureKind, NameRecord};
 use berth_volumes::pause::wait_at;
 use berth_wire::https::HttpsSetting;
 use berth_wire::message::printable;

@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use berth_cluster_model::network::https_endpoints;
+use berth_cluster_model::{Scope, State};
 use berth_https::{Action, Backend, Endpoint, Protocol, Route, Table};
-use berth_scheduler::network::https_endpoints;
-use berth_scheduler::{Scope, State};
 use berth_wire::cluster::Availability;
 use berth_wire::data::Standing;
 use berth_wire::ids::{HostId, ServiceId};
@@ -220,7 +220,7 @@ fn reach(table: &Table, is_reached: impl Fn(&Endpoint) -> bool) -> Reach {
 mod tests {
     use std::net::{Ipv4Addr, SocketAddrV4};
 
-    use berth_scheduler::services::{Service, keys};
+    use berth_cluster_model::services::{Service, keys};
 
     use super::*;
 

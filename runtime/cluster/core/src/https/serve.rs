@@ -5,11 +5,11 @@ use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use berth_cluster_model::State;
+use berth_cluster_model::services::https::{ProxyStatus, publish_proxy};
 use berth_exec::https::HttpsConfig;
 use berth_futures::spawn_blocking;
 use berth_https::{Report, Table};
-use berth_scheduler::State;
-use berth_scheduler::services::https::{ProxyStatus, publish_proxy};
 use tokio::sync::Mutex;
 use tokio::time::sleep;
 

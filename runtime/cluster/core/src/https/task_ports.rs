@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use berth_scheduler::services::https::local_endpoints;
+use berth_cluster_model::services::https::local_endpoints;
 use tokio::time::sleep;
 
 use super::{HttpsAgent, concerns_routes};

@@ -2,9 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use berth_cluster_model::services::Secret;
+use berth_cluster_model::{Scope, State};
 use berth_https::{Table, check_users};
-use berth_scheduler::services::Secret;
-use berth_scheduler::{Scope, State};
 use berth_wire::text::decode_lossy;
 use serde::{Deserialize, Serialize};
 
@@ -43,7 +43,7 @@ impl UserFiles {
         (!self.files.is_empty()).then(|| self.files.clone())
     }
 
-    /// For [`berth_scheduler::services::https::ProxyStatus::guarded`].
+    /// For [`berth_cluster_model::services::https::ProxyStatus::guarded`].
     pub(super) fn guarded(&self, table: &Table) -> BTreeMap<String, String> {
         let mut guarded = BTreeMap::new();
         for (service, backend) in &table.backends {

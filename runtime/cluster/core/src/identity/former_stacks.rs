@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::sync::{Mutex, PoisonError};
 
-use berth_scheduler::services::protection::ProtectedVolumes;
+use berth_cluster_model::services::protection::ProtectedVolumes;
 use berth_wire::ids::HostId;
 use serde::{Deserialize, Serialize};
 

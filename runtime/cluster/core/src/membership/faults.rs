@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use berth_cluster_model::{HostFaults, keys};
 use berth_futures::boxed;
-use berth_scheduler::{HostFaults, keys};
 use berth_sdk::SetOptions;
 use berth_wire::maps::CollectMap as _;
 use tokio::sync::watch;

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use berth_scheduler::LEASE_DAEMON_STOPPED;
-use berth_scheduler::keys::document_key as key;
+use berth_cluster_model::LEASE_DAEMON_STOPPED;
+use berth_cluster_model::keys::document_key as key;
 use berth_sdk::{EtcdClient, SetOptions};
 use berth_services::announce::LEASE_HEARTBEAT_INTERVAL;
 use berth_services::error_codes::{COMPARE_FAILED, KEY_NOT_FOUND};

@@ -8,8 +8,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use berth_scheduler::keys::document_key as key;
-use berth_scheduler::{HostMonitoring, StoredStatus, budget};
+use berth_cluster_model::keys::document_key as key;
+use berth_cluster_model::{HostMonitoring, StoredStatus, budget};
 use berth_sdk::{EtcdClient, SdkError};
 use berth_services::follow::time_until_aligned_tick;
 use berth_wire::cluster::HostStatus;

@@ -6,7 +6,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
 use std::sync::Arc;
 use std::time::Duration;
 
-use berth_scheduler::budget;
+use berth_cluster_model::budget;
 use berth_sdk::{EtcdClient, GetOptions, SdkError};
 use berth_wire::cluster::{FORMAT, HostDocument};
 use berth_wire::duration;
@@ -30,7 +30,7 @@ use crate::state::view::{QuorumView, View, host_port};
 use crate::state::{ClusterStore, Consistency};
 use crate::transport::http::post_json;
 use crate::transport::tls::{connect_pinned, is_unknown_ca};
-use berth_scheduler::keys::{ca_rotation, document_key as key, membership};
+use berth_cluster_model::keys::{ca_rotation, document_key as key, membership};
 
 /// URL paths of the requests that hosts send to each other's cluster port.
 pub(crate) const JOIN_PATH: &str = "/join";
@@ -263,7 +263,7 @@ async fn register(
             ..Condition::default()
         };
         let mut conditions = vec![state.no_host_joined(), admitting_host_is_still_here, no_ca_rotation];
-        conditions.extend(berth_scheduler::version::admission_conditions(&state, joining)?);
+        conditions.extend(berth_cluster_model::version::admission_conditions(&state, joining)?);
 
         let text = serde_json::to_string(&document).unwrap_or_default();
         let mut writes = vec![

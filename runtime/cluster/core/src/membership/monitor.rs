@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-pub(crate) use berth_scheduler::problems::is_disk_full as is_full;
-use berth_scheduler::{Changes, CompletedMove, Container, ContainerState, HostMonitoring, StoredStatus};
+pub(crate) use berth_cluster_model::problems::is_disk_full as is_full;
+use berth_cluster_model::{Changes, CompletedMove, Container, ContainerState, HostMonitoring, StoredStatus};
 use berth_wire::clock::NANOS_PER_SECOND;
 use berth_wire::cluster::{DiskSpace, MIN_FREE_IMAGE_DISK_BYTES, MemoryKill};
 use berth_wire::docker::ContainerSummary;

@@ -1,7 +1,7 @@
 //! What protects the keys at a host. A join or leave replaces the store behind the host's ports, and with it the users
 //! and settings. A join that would lower the protection is rejected; other changes become warnings.
 
-use berth_scheduler::State;
+use berth_cluster_model::State;
 use berth_sdk::{EtcdClient, GetOptions, MembersError};
 use berth_services::error_codes::KEY_NOT_FOUND;
 use berth_wire::access::CONTAINER_ACCESS_KEY;

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use berth_scheduler::keys;
+use berth_cluster_model::keys;
 use berth_services::follow::index_from_not_found_error;
 use berth_wire::cluster::HostDocument;
 use berth_wire::ids::HostId;

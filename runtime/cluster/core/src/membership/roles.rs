@@ -9,7 +9,7 @@ use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use berth_access::{StoreConnector, WebPages};
-use berth_scheduler::problems::MemberFault;
+use berth_cluster_model::problems::MemberFault;
 use berth_sdk::EtcdClient;
 use berth_services::announce::Fencing;
 use berth_wire::cluster::HostDocument;

@@ -6,7 +6,7 @@
 use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
 
-use berth_scheduler::keys;
+use berth_cluster_model::keys;
 use berth_sdk::GetOptions;
 use http::HeaderValue;
 use serde::{Deserialize, Serialize};

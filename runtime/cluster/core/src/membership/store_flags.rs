@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
-use berth_scheduler::State;
+use berth_cluster_model::State;
 use berth_wire::cluster::{HostDocument, PREFIX_ATTRIBUTE, host_prefix};
 
 use crate::error::ClusterError;

@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 
+use berth_cluster_model::Scope;
+use berth_cluster_model::network::{AddressTables, keep_used_overlays};
 use berth_futures::spawn_blocking;
-use berth_scheduler::Scope;
-use berth_scheduler::network::{AddressTables, keep_used_overlays};
 use berth_services::network::set_reach;
 use berth_wire::network::{HostNetwork, Mode, Reach};
 use tokio::time::sleep;

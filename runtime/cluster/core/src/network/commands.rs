@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
-use berth_scheduler::network::Claim;
-use berth_scheduler::{CommandError, State, network};
+use berth_cluster_model::network::Claim;
+use berth_cluster_model::{CommandError, State, network};
 use berth_sdk::KeysCall;
 use berth_wire::cluster::DIRECTORY;
 use berth_wire::docker::NetworkCreate;

@@ -5,7 +5,7 @@ use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use berth_scheduler::network::Attachments;
+use berth_cluster_model::network::Attachments;
 use berth_services::network::set_reach;
 use berth_wire::ids::ContainerId;
 use berth_wire::network::{ClaimRequest, EngineNetwork, HostNetwork, LocalAttachment};

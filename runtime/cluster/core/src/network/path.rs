@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
-use berth_scheduler::State;
+use berth_cluster_model::State;
 use berth_wire::docker::EndpointSettings;
 use berth_wire::ids::HostId;
 use berth_wire::message;

@@ -5,8 +5,8 @@ use std::io;
 use std::os::fd::AsFd as _;
 use std::time::Duration;
 
+use berth_cluster_model::network::{Prober, max_mtu};
 use berth_exec::tunnel::ProbeSocket;
-use berth_scheduler::network::{Prober, max_mtu};
 use berth_wire::network::{Cidr, Mode, Probe};
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use berth_cluster_model::State;
+use berth_cluster_model::network::{TunnelDocument, affects_claims, publish_tunnel, reconcile_claims, stale_overlays};
 use berth_futures::spawn_blocking;
-use berth_scheduler::State;
-use berth_scheduler::network::{TunnelDocument, affects_claims, publish_tunnel, reconcile_claims, stale_overlays};
 use berth_wire::ids::HostId;
 use berth_wire::network::{EngineNetwork, Mode, changed_keys};
 use berth_wire::transaction::Transaction;

@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
+use berth_cluster_model::State;
 use berth_futures::spawn_blocking;
-use berth_scheduler::State;
 use berth_wire::cluster::HostDocument;
 use berth_wire::ids::{ContainerId, HostId};
 use berth_wire::message;
@@ -264,7 +264,7 @@ pub(crate) fn build_report(state: &State, responses: &LocalReports) -> NetworkRe
 
 #[cfg(test)]
 pub(super) mod tests {
-    use berth_scheduler::keys::document_key as key;
+    use berth_cluster_model::keys::document_key as key;
     use berth_wire::cluster::DIRECTORY;
     use serde_json::json;
 

@@ -4,8 +4,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use berth_scheduler::volumes::commands::{main_volume, volume_moving_error};
-use berth_scheduler::{
+use berth_cluster_model::volumes::commands::{main_volume, volume_moving_error};
+use berth_cluster_model::{
     Container, ContainerState, ContainerStatus, RunState, cancel_start, force_remove_container, pinned_containers_on,
 };
 use berth_wire::docker::ContainerInspect;

@@ -5,9 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use berth_cluster_model::report::leftovers::failover_warning;
+use berth_cluster_model::{LocalResource, Request, budget, container_id_from, submit_create_request, withdraw_request};
 use berth_futures::boxed;
-use berth_scheduler::report::leftovers::failover_warning;
-use berth_scheduler::{LocalResource, Request, budget, container_id_from, submit_create_request, withdraw_request};
 use berth_wire::docker::{CreateRequest, CreateResponse};
 use berth_wire::https::HTTPS_LABEL;
 use berth_wire::ids::{ContainerId, HostId};

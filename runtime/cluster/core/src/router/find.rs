@@ -3,9 +3,9 @@
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
+use berth_cluster_model::Container;
+use berth_cluster_model::services::names::find_slot_task;
 use berth_futures::boxed;
-use berth_scheduler::Container;
-use berth_scheduler::services::names::find_slot_task;
 use berth_wire::docker::ContainerInspect;
 use berth_wire::docker::ContainerSummary;
 use berth_wire::ids::{ContainerId, HostId};

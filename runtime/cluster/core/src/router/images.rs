@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use berth_scheduler::services::commands::images_of;
-use berth_scheduler::{ContainerState, Image, State};
+use berth_cluster_model::services::commands::images_of;
+use berth_cluster_model::{ContainerState, Image, State};
 use berth_wire::clock::Timestamp;
 use berth_wire::docker::{ImageDeleteItem, ImageInspect, ImageSummary};
 use berth_wire::ids::HostId;

@@ -142,7 +142,7 @@ fn system_status(view: &View, hosts: &[(&KnownHost, HostHealth)]) -> Vec<StatusL
     }
     lines.push(("Nodes".to_owned(), hosts.len().to_string()));
 
-    let reserved = berth_scheduler::reservations_by_host(view);
+    let reserved = berth_cluster_model::reservations_by_host(view);
     for (host, health) in hosts {
         lines.push((format!(" {}", host.name), host_port(&host.address, host.port)));
         let mut add = |name: &str, value: String| lines.push((format!("  └ {name}"), value));

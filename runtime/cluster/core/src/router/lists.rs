@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use berth_scheduler::{Container, RunState};
+use berth_cluster_model::{Container, RunState};
 use berth_wire::cluster::HostDocument;
 use berth_wire::docker::{ContainerSummary, HostDiskUsage, NetworkResource, VolumeList};
 use berth_wire::ids::{ContainerId, HostId};

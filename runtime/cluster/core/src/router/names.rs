@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use berth_scheduler::keys;
+use berth_cluster_model::keys;
 use berth_sdk::{DeleteOptions, SetOptions};
 use berth_services::error_codes::KEY_EXISTS;
 use berth_wire::docker::ContainerInspect;
@@ -25,11 +25,11 @@ const NAME_CLAIM_TTL_SECS: u64 = 30;
 const CACHE_SYNC_TIMEOUT: Duration = Duration::from_secs(5);
 
 fn name_in_use_error(name: &str, holder: &str) -> ClusterError {
-    ClusterError::conflict(berth_scheduler::Rejection::name_in_use(name, holder))
+    ClusterError::conflict(berth_cluster_model::Rejection::name_in_use(name, holder))
 }
 
 /// Finds the cluster container with this name. Among pending requests, the oldest wins.
-fn find_by_name<'a>(view: &'a View, name: &str) -> Option<(&'a ContainerId, &'a berth_scheduler::Container)> {
+fn find_by_name<'a>(view: &'a View, name: &str) -> Option<(&'a ContainerId, &'a berth_cluster_model::Container)> {
     view.containers
         .iter()
         .filter(|(_, container)| container.name() == name)

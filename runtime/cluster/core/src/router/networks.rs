@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use berth_scheduler::endpoint_has_static_ip;
+use berth_cluster_model::endpoint_has_static_ip;
 use berth_wire::cluster::{Availability, Inventory};
 use berth_wire::docker::NetworkResource;
 use berth_wire::ids::HostId;

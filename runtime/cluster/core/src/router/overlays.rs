@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use berth_scheduler::State;
-use berth_scheduler::network::check_overlays_allowed;
+use berth_cluster_model::State;
+use berth_cluster_model::network::check_overlays_allowed;
 use berth_wire::docker::{ErrorBody, NetworkCreate, NetworkResource};
 use berth_wire::message;
 use http::{Method, StatusCode};

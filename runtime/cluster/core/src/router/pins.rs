@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use berth_scheduler::{Image, LocalResource, Request, ResourceLocation, meets_constraints};
+use berth_cluster_model::{Image, LocalResource, Request, ResourceLocation, meets_constraints};
 use berth_sdk::GetOptions;
 use berth_services::announce::services_directory;
 use berth_wire::cluster::{Inventory, host_prefix};

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use berth_cluster_model::report::forecast::plain::NewContainer;
+use berth_cluster_model::{ContainerStatus, Image, RunState};
 use berth_futures::boxed;
-use berth_scheduler::report::forecast::plain::NewContainer;
-use berth_scheduler::{ContainerStatus, Image, RunState};
 use berth_wire::docker::CreateRequest;
 use berth_wire::forecast::PlainDeploy;
 use berth_wire::ids::ContainerId;

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, HashSet};
 use std::sync::{Arc, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use berth_scheduler::State;
+use berth_cluster_model::State;
 use berth_wire::cluster::HostDocument;
 use berth_wire::docker::{ContainerInspect, ContainerSummary, EndpointSettings};
 use berth_wire::ids::{ContainerId, HostId};

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
-use berth_scheduler::services::{TaskRef, TaskState};
+use berth_cluster_model::services::{TaskRef, TaskState};
 use berth_wire::docker::{ContainerSummary, EventActor, EventMessage};
 use berth_wire::ids::{ContainerId, HostId};
 use berth_wire::labels::has_label;

@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use berth_scheduler::State;
-use berth_scheduler::services::images::{ClusterImage, ImageRemoval, built_for, chosen_names, plan_removal};
-use berth_scheduler::services::ownership::image_owner;
+use berth_cluster_model::State;
+use berth_cluster_model::services::images::{ClusterImage, ImageRemoval, built_for, chosen_names, plan_removal};
+use berth_cluster_model::services::ownership::image_owner;
 use berth_wire::docker::ImageSummary;
 use berth_wire::project_images::{ImageOutcome, ImageUse, RemovalReport, RemovalRequest};
 use http::{Method, StatusCode};

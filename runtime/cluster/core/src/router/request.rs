@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-use berth_scheduler::{Request, ReschedulePolicy, Rule, SINGLE_INSTANCE_LABEL};
+use berth_cluster_model::{Request, ReschedulePolicy, Rule, SINGLE_INSTANCE_LABEL};
 use berth_wire::cluster::Reserved;
 use berth_wire::docker::{CreateRequest, HostConfig, VolumeKind};
 use berth_wire::keys_labels::KeysLabels;

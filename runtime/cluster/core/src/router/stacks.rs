@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use berth_scheduler::State;
-use berth_scheduler::report::docker::Filters;
-use berth_scheduler::services::names::{find_slot_task, is_compose_stack};
+use berth_cluster_model::State;
+use berth_cluster_model::report::docker::Filters;
+use berth_cluster_model::services::names::{find_slot_task, is_compose_stack};
 use berth_wire::labels::deployed_project;
 use berth_wire::message;
 use berth_wire::message::Remedy;
@@ -52,7 +52,7 @@ fn check_project(state: &State, project: &str) -> Result<(), ClusterError> {
 
 #[cfg(test)]
 mod tests {
-    use berth_scheduler::services::{Service, keys};
+    use berth_cluster_model::services::{Service, keys};
     use serde_json::json;
 
     use berth_wire::ids::ServiceId;

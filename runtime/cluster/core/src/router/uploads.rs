@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use berth_scheduler::{Container, RunState, UploadedArchive, budget, save_uploaded_archive};
+use berth_cluster_model::{Container, RunState, UploadedArchive, budget, save_uploaded_archive};
 use berth_wire::ids::{ContainerId, HostId};
 use berth_wire::message;
 use bytes::Bytes;

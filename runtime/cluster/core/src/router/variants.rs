@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use berth_scheduler::services::commands::images_of;
-use berth_scheduler::{Image, Request, ResourceLocation, State, meets_constraints};
+use berth_cluster_model::services::commands::images_of;
+use berth_cluster_model::{Image, Request, ResourceLocation, State, meets_constraints};
 use berth_wire::docker::CreateRequest;
 use berth_wire::ids::HostId;
 use berth_wire::labels::{COMPOSE_BUILD_LABEL, COMPOSE_PROJECT_LABEL};
@@ -233,7 +233,7 @@ fn may_have_variant(image: &Image, own: &str, all: &BTreeSet<&str>) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use berth_scheduler::LocalResource;
+    use berth_cluster_model::LocalResource;
 
     use super::*;
 

@@ -6,11 +6,11 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
-use berth_scheduler::services::protection::check_giving_up;
-use berth_scheduler::volumes::commands::{check_not_moving, volume_moving_error};
-use berth_scheduler::volumes::evidence::{check_own_copy, is_used_by};
-use berth_scheduler::volumes::orders::{abandon_volume, check_not_lost, is_abandoned_by_removal};
-use berth_scheduler::{LocalResource, Request, State, keys};
+use berth_cluster_model::services::protection::check_giving_up;
+use berth_cluster_model::volumes::commands::{check_not_moving, volume_moving_error};
+use berth_cluster_model::volumes::evidence::{check_own_copy, is_used_by};
+use berth_cluster_model::volumes::orders::{abandon_volume, check_not_lost, is_abandoned_by_removal};
+use berth_cluster_model::{LocalResource, Request, State, keys};
 use berth_sdk::{DeleteOptions, SetOptions};
 use berth_services::error_codes::KEY_EXISTS;
 use berth_wire::clock::Timestamp;
@@ -556,7 +556,7 @@ impl Router {
         }
 
         // With a mandatory constraint, offer all holders, so that the scheduler can choose one that meets it.
-        let has_hard_constraint = !request.constraints.iter().all(berth_scheduler::Rule::is_soft);
+        let has_hard_constraint = !request.constraints.iter().all(berth_cluster_model::Rule::is_soft);
         if hosts.len() == 1 || has_hard_constraint {
             return VolumeChoice {
                 hosts,
@@ -588,7 +588,7 @@ impl Router {
         let wanted = request
             .constraints
             .iter()
-            .find_map(berth_scheduler::Rule::required_host)?;
+            .find_map(berth_cluster_model::Rule::required_host)?;
         let is_wanted = |text: &str| text.eq_ignore_ascii_case(wanted);
         let host = self
             .hosts()

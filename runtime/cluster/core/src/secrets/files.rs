@@ -9,9 +9,9 @@ use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, fchown};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 
-use berth_scheduler::State;
-use berth_scheduler::services::render::has_host_users;
-use berth_scheduler::services::{FileMount, TaskSpec};
+use berth_cluster_model::State;
+use berth_cluster_model::services::render::has_host_users;
+use berth_cluster_model::services::{FileMount, TaskSpec};
 use berth_wire::ids::TaskId;
 use rustix::fs::{XattrFlags, fsetxattr};
 use rustix::mount::{MountFlags, UnmountFlags, mount, unmount};

@@ -3,7 +3,7 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use berth_scheduler::keys::document_key as key;
+use berth_cluster_model::keys::document_key as key;
 use berth_sdk::{EtcdClient, SdkError, SetOptions};
 use berth_wire::cluster::HostDocument;
 use berth_wire::message;

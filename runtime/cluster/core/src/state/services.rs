@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use berth_scheduler::services::keys;
-use berth_scheduler::{CommandError, State};
+use berth_cluster_model::services::keys;
+use berth_cluster_model::{CommandError, State};
 use berth_wire::message;
 use berth_wire::transaction::Transaction;
 use tokio::time::{Instant, sleep, timeout};

@@ -1,11 +1,11 @@
-//! A local view of host and container records, kept current by a feed. [`berth_scheduler::keys`] lists the keys.
+//! A local view of host and container records, kept current by a feed. [`berth_cluster_model::keys`] lists the keys.
 
 use std::collections::BTreeMap;
 use std::ops::Deref;
 use std::sync::Arc;
 use std::time::Duration;
 
-use berth_scheduler::{Scope, State, keys};
+use berth_cluster_model::{Scope, State, keys};
 use berth_sdk::{EtcdClient, Failures, SdkError};
 use berth_services::follow::{Batch, index_from_not_found_error};
 use berth_wire::cluster::{DIRECTORY, HostDocument, HostRow};
@@ -268,7 +268,7 @@ impl QuorumView {
 
 #[cfg(test)]
 mod tests {
-    use berth_scheduler::keys::document_key as key;
+    use berth_cluster_model::keys::document_key as key;
 
     use super::*;
 
@@ -287,7 +287,7 @@ mod tests {
     #[test]
     fn status_follows_a_commit_that_the_feed_has_not_delivered() {
         let host = HostId::new("a");
-        let (view, mut status) = (View::default(), berth_scheduler::StoredStatus::default());
+        let (view, mut status) = (View::default(), berth_cluster_model::StoredStatus::default());
         let first = view.status_update(&host, status.clone()).unwrap();
         let response =
             r#"{"index":7,"events":[{"action":"set","node":{"key":"/a","modifiedIndex":7,"createdIndex":7}}]}"#;

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use berth_scheduler::State;
+use berth_cluster_model::State;
 use berth_sdk::SdkError;
 use berth_services::error_codes::{COMPARE_FAILED, KEY_EXISTS, KEY_NOT_FOUND};
 use berth_wire::cluster::DIRECTORY;
@@ -121,7 +121,7 @@ impl WriteErrors {
 
 #[cfg(test)]
 mod tests {
-    use berth_scheduler::keys::document_key;
+    use berth_cluster_model::keys::document_key;
     use serde_json::json;
 
     use super::*;

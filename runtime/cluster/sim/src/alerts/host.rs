@@ -2,10 +2,10 @@
 
 use std::rc::Rc;
 
-use berth_scheduler::alerts::{
+use berth_cluster_model::alerts::{
     Attempt, Channel, Outage, OutageStep, Recorder, Timing, next_message, next_turn, record_attempt, retry_delay,
 };
-use berth_scheduler::{Scheduler, State};
+use berth_cluster_model::{Scheduler, State};
 use berth_wire::alerts::Alert;
 use berth_wire::ids::HostId;
 use berth_wire::problems::ProblemList;

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use berth_scheduler::State;
+use berth_cluster_model::State;
 use berth_wire::cluster::DIRECTORY;
 use berth_wire::transaction::Transaction;
 

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::rc::Rc;
 
-use berth_scheduler::network::Claim;
-use berth_scheduler::{Container, RunState, State};
+use berth_cluster_model::network::Claim;
+use berth_cluster_model::{Container, RunState, State};
 use berth_wire::cluster::Availability;
 use berth_wire::ids::{ContainerId, HostId};
 use berth_wire::network::{HostNetwork, LocalAttachment};

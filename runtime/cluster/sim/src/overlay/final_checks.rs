@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use berth_scheduler::{ContainerState, State};
+use berth_cluster_model::{ContainerState, State};
 use berth_wire::ids::{ContainerId, HostId};
 use berth_wire::network::{HostNetwork, LocalAttachment};
 

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::rc::Rc;
 
-use berth_scheduler::network::{Balancer, BalancerTask, change_setting, claim, create_overlay, remove_overlay};
-use berth_scheduler::{State, keys, writes_after_restore};
+use berth_cluster_model::network::{Balancer, BalancerTask, change_setting, claim, create_overlay, remove_overlay};
+use berth_cluster_model::{State, keys, writes_after_restore};
 use berth_wire::docker::NetworkCreate;
 use berth_wire::ids::ContainerId;
 use berth_wire::network::{ClaimRequest, IngressPort, Mode, NetworkSetting, Transport};

@@ -3,10 +3,10 @@
 use std::rc::Rc;
 use std::sync::Arc;
 
-use berth_scheduler::State;
-use berth_scheduler::services::{Phase, Settings, TaskRef, TaskSpec, TaskState, keys};
-use berth_scheduler::volumes::restores::{RestorePhase, VolumeRestore};
-use berth_scheduler::volumes::{MovePhase, VolumeMove};
+use berth_cluster_model::State;
+use berth_cluster_model::services::{Phase, Settings, TaskRef, TaskSpec, TaskState, keys};
+use berth_cluster_model::volumes::restores::{RestorePhase, VolumeRestore};
+use berth_cluster_model::volumes::{MovePhase, VolumeMove};
 use berth_wire::transaction::{Transaction, Write};
 use serde_json::json;
 
@@ -196,7 +196,7 @@ fn distort_restores(view: &State, phase: RestorePhase, change: impl Fn(&mut Volu
     for stored in view.restores.all.values().filter(|one| one.phase == phase) {
         let (mut restore, key) = (
             VolumeRestore::clone(stored),
-            berth_scheduler::keys::volume_restore(&stored.id),
+            berth_cluster_model::keys::volume_restore(&stored.id),
         );
         change(&mut restore);
         distorted.apply(&key, Some(&json!(restore).to_string()), stored.index);

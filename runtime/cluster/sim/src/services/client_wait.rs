@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::task::Poll;
 
-use berth_scheduler::State;
-use berth_scheduler::report::docker::{Filters, list_tasks, service_document};
-use berth_scheduler::services::{Service, TaskState};
+use berth_cluster_model::State;
+use berth_cluster_model::report::docker::{Filters, list_tasks, service_document};
+use berth_cluster_model::services::{Service, TaskState};
 use berth_wire::ids::HostId;
 use serde_json::Value;
 

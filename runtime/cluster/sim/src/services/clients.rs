@@ -3,12 +3,14 @@
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use berth_scheduler::report::docker::service_document;
-use berth_scheduler::services::commands::{Deploy, create_service, remove_service, roll_back_service, update_service};
-use berth_scheduler::services::parse::parse_spec;
-use berth_scheduler::services::secrets::{put_secret, remove_secret};
-use berth_scheduler::services::{ID_LEN, Secret, SecretKind, Service};
-use berth_scheduler::{CommandError, Image, State};
+use berth_cluster_model::report::docker::service_document;
+use berth_cluster_model::services::commands::{
+    Deploy, create_service, remove_service, roll_back_service, update_service,
+};
+use berth_cluster_model::services::parse::parse_spec;
+use berth_cluster_model::services::secrets::{put_secret, remove_secret};
+use berth_cluster_model::services::{ID_LEN, Secret, SecretKind, Service};
+use berth_cluster_model::{CommandError, Image, State};
 use berth_wire::ids::ServiceId;
 use serde_json::{Value, json};
 

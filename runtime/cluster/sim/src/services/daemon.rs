@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
-use berth_scheduler::services::agent::{TaskStep, plan_steps, registration_fence};
-use berth_scheduler::services::restore::{services_to_save, write_back};
-use berth_scheduler::{Agent, Scheduler, State, keys};
+use berth_cluster_model::services::agent::{TaskStep, plan_steps, registration_fence};
+use berth_cluster_model::services::restore::{services_to_save, write_back};
+use berth_cluster_model::{Agent, Scheduler, State, keys};
 use berth_wire::cluster::HostStatus;
 use berth_wire::data::Standing;
 use berth_wire::ids::{ContainerId, HostId, TaskId};

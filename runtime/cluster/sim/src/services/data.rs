@@ -19,8 +19,8 @@ mod users;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use berth_scheduler::services::restore::SavedServices;
-use berth_scheduler::volumes::backups::CLUSTER;
+use berth_cluster_model::services::restore::SavedServices;
+use berth_cluster_model::volumes::backups::CLUSTER;
 use berth_wire::cluster::Availability;
 use berth_wire::data::Standing;
 use berth_wire::ids::ContainerId;

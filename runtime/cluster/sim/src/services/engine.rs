@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use berth_scheduler::services::agent::{LocalTask, LocalTasks, Observed, TaskStep};
-use berth_scheduler::services::{Desired, Revision, Task, swarm_id};
-use berth_scheduler::{RunState, State};
+use berth_cluster_model::services::agent::{LocalTask, LocalTasks, Observed, TaskStep};
+use berth_cluster_model::services::{Desired, Revision, Task, swarm_id};
+use berth_cluster_model::{RunState, State};
 use berth_wire::ids::{ContainerId, TaskId};
 use berth_wire::reasons::Reason;
 

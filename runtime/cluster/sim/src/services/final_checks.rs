@@ -5,9 +5,9 @@ use std::fmt::Display;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use berth_scheduler::State;
-use berth_scheduler::report::docker::task_document;
-use berth_scheduler::services::{Desired, Phase, RestartCondition, Service, TaskRef, TaskState};
+use berth_cluster_model::State;
+use berth_cluster_model::report::docker::task_document;
+use berth_cluster_model::services::{Desired, Phase, RestartCondition, Service, TaskRef, TaskState};
 use berth_wire::cluster::Availability;
 use berth_wire::ids::ServiceId;
 

@@ -29,12 +29,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::sync::Arc;
 
-use berth_scheduler::State;
-use berth_scheduler::services::constraints::task_volumes;
-use berth_scheduler::services::{
+use berth_cluster_model::State;
+use berth_cluster_model::services::constraints::task_volumes;
+use berth_cluster_model::services::{
     Desired, FailureAction, RestartCondition, Revision, Service, Task, TaskRef, TaskState, keys,
 };
-use berth_scheduler::volumes::VolumeMove;
+use berth_cluster_model::volumes::VolumeMove;
 use berth_wire::ids::{HostId, ServiceId, TaskId};
 use berth_wire::transaction::Write;
 

@@ -1,7 +1,7 @@
 //! Jobs and schedules under skewed and jumping clocks, and invariant 6.
 
-use berth_scheduler::State;
-use berth_scheduler::services::{Job, Phase, Service, Task, TaskState};
+use berth_cluster_model::State;
+use berth_cluster_model::services::{Job, Phase, Service, Task, TaskState};
 use berth_wire::ids::ServiceId;
 use serde_json::{Value, json};
 

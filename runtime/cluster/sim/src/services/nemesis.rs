@@ -2,8 +2,8 @@
 
 use std::ops::Range;
 
-use berth_scheduler::volumes::orders::record_removal;
-use berth_scheduler::{LEASE_DAEMON_STOPPED, keys, writes_after_restore};
+use berth_cluster_model::volumes::orders::record_removal;
+use berth_cluster_model::{LEASE_DAEMON_STOPPED, keys, writes_after_restore};
 use berth_wire::cluster::Availability;
 use berth_wire::transaction::Write;
 use serde_json::json;

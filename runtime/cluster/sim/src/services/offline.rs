@@ -1,6 +1,6 @@
 //! Restarts of tasks in place, on a host that cannot reach a quorum.
 
-use berth_scheduler::services::offline::tasks_to_restart;
+use berth_cluster_model::services::offline::tasks_to_restart;
 use berth_wire::ids::TaskId;
 
 use super::engine::{Behavior, is_running};

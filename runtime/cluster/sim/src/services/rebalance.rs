@@ -2,8 +2,8 @@
 
 use std::rc::Rc;
 
-use berth_scheduler::State;
-use berth_scheduler::services::rebalance::{order_move, propose_moves};
+use berth_cluster_model::State;
+use berth_cluster_model::services::rebalance::{order_move, propose_moves};
 use berth_wire::cluster::Availability;
 use berth_wire::ids::{HostId, TaskId};
 use serde_json::{Value, json};

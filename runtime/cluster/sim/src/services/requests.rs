@@ -3,7 +3,7 @@
 use std::fmt;
 use std::rc::Rc;
 
-use berth_scheduler::State;
+use berth_cluster_model::State;
 use berth_store::Kind;
 use berth_wire::cluster::DIRECTORY;
 use berth_wire::ids::TaskId;

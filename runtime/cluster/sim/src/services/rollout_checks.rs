@@ -1,9 +1,9 @@
 //! Invariants 1 to 3, which limit what one write of the scheduler may do to the slots of a service.
 
-use berth_scheduler::State;
-use berth_scheduler::services::constraints::task_volumes;
-use berth_scheduler::services::{Change, Desired, Service, TaskRef, TaskState};
-use berth_scheduler::volumes::MovePhase;
+use berth_cluster_model::State;
+use berth_cluster_model::services::constraints::task_volumes;
+use berth_cluster_model::services::{Change, Desired, Service, TaskRef, TaskState};
+use berth_cluster_model::volumes::MovePhase;
 use berth_wire::cluster::Reserved;
 use berth_wire::ids::TaskId;
 

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::rc::Rc;
 
-use berth_scheduler::services::restore::SavedServices;
-use berth_scheduler::{Agent, FORMER_IDS_ATTRIBUTE, keys};
+use berth_cluster_model::services::restore::SavedServices;
+use berth_cluster_model::{Agent, FORMER_IDS_ATTRIBUTE, keys};
 use berth_wire::cluster::{Availability, HostDocument};
 use berth_wire::ids::HostId;
 use berth_wire::transaction::Write;

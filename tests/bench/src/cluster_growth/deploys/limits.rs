@@ -3,7 +3,7 @@
 //! Most must level off: the peak of the last third may exceed that of the middle third only by a margin for noise. What
 //! Berth keeps for a long time, or up to a large count, is held to that bound instead.
 
-use berth_scheduler::volumes::MAX_INVENTORY_ITEMS;
+use berth_cluster_model::volumes::MAX_INVENTORY_ITEMS;
 
 use super::sample::{MIB, Measure, Sample};
 

@@ -4,10 +4,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, UNIX_EPOCH};
 
+use berth_cluster_model::volumes::backups::saver::SaveJob;
+use berth_cluster_model::volumes::backups::{BackupFailure, BackupSuccess, CLUSTER, Contents, SavedVolume, Snapshot};
+use berth_cluster_model::volumes::inspection::Inspection;
 use berth_futures::spawn_blocking;
-use berth_scheduler::volumes::backups::saver::SaveJob;
-use berth_scheduler::volumes::backups::{BackupFailure, BackupSuccess, CLUSTER, Contents, SavedVolume, Snapshot};
-use berth_scheduler::volumes::inspection::Inspection;
 use berth_volumes::restic::{Progress, Source};
 use berth_volumes::{Control, MirrorError, Mirrors, VolumeSettings, is_short_of_space, pause};
 use berth_wire::backups::SaveState;

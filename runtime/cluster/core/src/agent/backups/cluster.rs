@@ -7,8 +7,8 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
-use berth_scheduler::recovery::needed_images;
-use berth_scheduler::volumes::backups::{Contents, Snapshot};
+use berth_cluster_model::recovery::needed_images;
+use berth_cluster_model::volumes::backups::{Contents, Snapshot};
 use berth_volumes::pause::wait_at;
 use berth_volumes::restic::{Progress, Source};
 use berth_wire::ids::HostId;

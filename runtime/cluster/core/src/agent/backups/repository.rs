@@ -3,10 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use berth_scheduler::volumes::backups::{Maintenance, cluster_job_host, store_maintenance, succession_tags};
-use berth_scheduler::volumes::restores::{RestorePhase, VolumeRestore};
-use berth_scheduler::volumes::successions::Lineage;
-use berth_scheduler::{Scope, State, Stored};
+use berth_cluster_model::volumes::backups::{Maintenance, cluster_job_host, store_maintenance, succession_tags};
+use berth_cluster_model::volumes::restores::{RestorePhase, VolumeRestore};
+use berth_cluster_model::volumes::successions::Lineage;
+use berth_cluster_model::{Scope, State, Stored};
 use berth_volumes::pause;
 use berth_volumes::restic::{Restic, ResticError};
 use berth_wire::ids::HostId;

@@ -4,11 +4,11 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
+use berth_cluster_model::Scope;
+use berth_cluster_model::volumes::backups::SavedVolume;
+use berth_cluster_model::volumes::backups::saver::{LocalCopy, Saver};
+use berth_cluster_model::volumes::is_anonymous_volume;
 use berth_futures::spawn_blocking;
-use berth_scheduler::Scope;
-use berth_scheduler::volumes::backups::SavedVolume;
-use berth_scheduler::volumes::backups::saver::{LocalCopy, Saver};
-use berth_scheduler::volumes::is_anonymous_volume;
 use berth_volumes::is_short_of_space;
 use berth_wire::backups::{SaveState, SaveStatus};
 use berth_wire::docker::VolumeKind;

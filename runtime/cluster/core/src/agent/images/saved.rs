@@ -5,7 +5,7 @@ use std::fs::File;
 use std::sync::Arc;
 use std::time::Duration;
 
-use berth_scheduler::volumes::backups::Contents;
+use berth_cluster_model::volumes::backups::Contents;
 use berth_volumes::check_space;
 use tokio::sync::Mutex;
 use tokio::time::Instant;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use berth_scheduler::State;
+use berth_cluster_model::State;
 use berth_wire::ids::HostId;
 
 use super::sharing::Sources;
@@ -79,9 +79,9 @@ impl ImageSearch<'_> {
 mod tests {
     use std::sync::LazyLock;
 
-    use berth_scheduler::HostFaults;
-    use berth_scheduler::keys::document_key;
-    use berth_scheduler::services::{Desired, Revision, Task, keys};
+    use berth_cluster_model::HostFaults;
+    use berth_cluster_model::keys::document_key;
+    use berth_cluster_model::services::{Desired, Revision, Task, keys};
     use berth_wire::ids::{ServiceId, TaskId};
     use serde_json::{Value, json};
 

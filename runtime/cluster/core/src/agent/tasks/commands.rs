@@ -1,7 +1,7 @@
 //! A container command has its usual effect on a running task. On any other task it fails, and names the service
 //! command. Requests from both sockets end at the task's host, which decides without the store.
 
-use berth_scheduler::RunState;
+use berth_cluster_model::RunState;
 use berth_wire::ids::{ContainerId, TaskId};
 use berth_wire::task_commands::ContainerCommand;
 use berth_wire::{message, remedy};

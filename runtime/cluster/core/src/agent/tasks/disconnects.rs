@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use berth_scheduler::services::TaskSpec;
-use berth_scheduler::services::agent::{LocalTasks, Observed};
-use berth_scheduler::{RunState, State};
+use berth_cluster_model::services::TaskSpec;
+use berth_cluster_model::services::agent::{LocalTasks, Observed};
+use berth_cluster_model::{RunState, State};
 use berth_wire::ids::TaskId;
 use tokio::time::{Instant, sleep_until};
 
@@ -81,8 +81,8 @@ fn missing_network<'a>(container: &Observed, spec: &'a TaskSpec) -> Option<&'a s
 mod tests {
     use std::net::Ipv4Addr;
 
-    use berth_scheduler::services::agent::LocalTask;
-    use berth_scheduler::services::{Revision, Task, keys};
+    use berth_cluster_model::services::agent::LocalTask;
+    use berth_cluster_model::services::{Revision, Task, keys};
     use berth_wire::ids::ServiceId;
     use berth_wire::network::Transport;
 

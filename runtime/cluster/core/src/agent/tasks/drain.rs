@@ -5,10 +5,10 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
+use berth_cluster_model::network::BalancerTask;
+use berth_cluster_model::services::{Service, Task, TaskRef, TaskReport};
+use berth_cluster_model::{RunState, State};
 use berth_futures::boxed;
-use berth_scheduler::network::BalancerTask;
-use berth_scheduler::services::{Service, Task, TaskRef, TaskReport};
-use berth_scheduler::{RunState, State};
 use berth_services::announce::own_documents;
 use berth_wire::ids::{HostId, TaskId};
 use berth_wire::tcp_table::{self, Socket};

@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 
-use berth_scheduler::State;
-use berth_scheduler::services::agent::LocalTasks;
-use berth_scheduler::services::own_endpoints::{EXPIRY_INTERVAL, OwnEndpoints};
+use berth_cluster_model::State;
+use berth_cluster_model::services::agent::LocalTasks;
+use berth_cluster_model::services::own_endpoints::{EXPIRY_INTERVAL, OwnEndpoints};
 use berth_wire::ids::TaskId;
 use berth_wire::network::SharedMap;
 use tokio::sync::{Mutex, watch};

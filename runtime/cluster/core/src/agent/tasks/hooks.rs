@@ -5,11 +5,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use berth_cluster_model::State;
+use berth_cluster_model::services::agent::LocalTasks;
+use berth_cluster_model::services::restore::SavedServices;
+use berth_cluster_model::services::{Revision, Task};
 use berth_futures::boxed;
-use berth_scheduler::State;
-use berth_scheduler::services::agent::LocalTasks;
-use berth_scheduler::services::restore::SavedServices;
-use berth_scheduler::services::{Revision, Task};
 use berth_wire::docker::ContainerInspect;
 use berth_wire::hooks::{EXIT_DELAY, Hook, Hooks, Stage};
 use berth_wire::ids::TaskId;

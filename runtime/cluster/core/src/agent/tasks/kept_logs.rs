@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use berth_scheduler::State;
+use berth_cluster_model::State;
 use serde_json::{Value, json};
 use tokio::time::{sleep, timeout};
 

@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use berth_scheduler::services::agent::{LocalTasks, Observed};
-use berth_scheduler::services::{Desired, Port, Task, TaskSpec, swarm_id};
-use berth_scheduler::{Health, Scope, State};
+use berth_cluster_model::services::agent::{LocalTasks, Observed};
+use berth_cluster_model::services::{Desired, Port, Task, TaskSpec, swarm_id};
+use berth_cluster_model::{Health, Scope, State};
 use berth_wire::docker::ContainerInspect;
 use berth_wire::ids::TaskId;
 use berth_wire::network::{Cidr, parse_port_key};

@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use berth_scheduler::services::agent::LocalTasks;
-use berth_scheduler::services::offline::tasks_to_restart;
-use berth_scheduler::services::{RestartPolicy, Task};
-use berth_scheduler::{State, Stored};
+use berth_cluster_model::services::agent::LocalTasks;
+use berth_cluster_model::services::offline::tasks_to_restart;
+use berth_cluster_model::services::{RestartPolicy, Task};
+use berth_cluster_model::{State, Stored};
 use berth_wire::ids::TaskId;
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{Instant, sleep};

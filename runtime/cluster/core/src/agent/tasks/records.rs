@@ -4,9 +4,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use berth_scheduler::services::Task;
-use berth_scheduler::services::agent::{LocalTask, LocalTasks};
-use berth_scheduler::services::restore::SavedServices;
+use berth_cluster_model::services::Task;
+use berth_cluster_model::services::agent::{LocalTask, LocalTasks};
+use berth_cluster_model::services::restore::SavedServices;
 use berth_wire::ids::{ServiceId, TaskId};
 use berth_wire::maps::CollectMap as _;
 use serde::Serialize;
@@ -167,8 +167,8 @@ impl ServiceRecords {
 
 #[cfg(test)]
 mod tests {
-    use berth_scheduler::services::Service;
-    use berth_scheduler::services::restore::SavedService;
+    use berth_cluster_model::services::Service;
+    use berth_cluster_model::services::restore::SavedService;
 
     use super::*;
 

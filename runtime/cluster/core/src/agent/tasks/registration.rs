@@ -7,9 +7,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, UNIX_EPOCH};
 
-use berth_scheduler::services::agent::LocalTasks;
-use berth_scheduler::services::{Change, Phase, Service, Switch, Task, TaskRef, TaskState};
-use berth_scheduler::{RunState, State};
+use berth_cluster_model::services::agent::LocalTasks;
+use berth_cluster_model::services::{Change, Phase, Service, Switch, Task, TaskRef, TaskState};
+use berth_cluster_model::{RunState, State};
 use berth_services::announce::own_documents;
 use berth_wire::ids::TaskId;
 use berth_wire::labels::AWAITS_REGISTRATION_LABEL;
@@ -224,9 +224,9 @@ fn is_monitored(state: &State, task: &Task) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use berth_scheduler::keys::document_key;
-    use berth_scheduler::services::agent::{LocalTask, Observed};
-    use berth_scheduler::services::{Desired, ServiceStatus, TaskReport, keys};
+    use berth_cluster_model::keys::document_key;
+    use berth_cluster_model::services::agent::{LocalTask, Observed};
+    use berth_cluster_model::services::{Desired, ServiceStatus, TaskReport, keys};
     use berth_wire::ids::{HostId, ServiceId};
     use serde_json::json;
 

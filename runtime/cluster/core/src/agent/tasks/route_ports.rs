@@ -4,9 +4,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use berth_scheduler::services::agent::{LocalTasks, Observed};
-use berth_scheduler::services::{Change, Phase, TaskState};
-use berth_scheduler::{RunState, State};
+use berth_cluster_model::services::agent::{LocalTasks, Observed};
+use berth_cluster_model::services::{Change, Phase, TaskState};
+use berth_cluster_model::{RunState, State};
 use berth_wire::ids::TaskId;
 use tokio::time::{Instant, sleep_until};
 
@@ -117,8 +117,8 @@ impl RoutePorts {
 
 #[cfg(test)]
 mod tests {
-    use berth_scheduler::services::https::Https;
-    use berth_scheduler::services::{Service, ServiceStatus, Task, TaskReport, keys};
+    use berth_cluster_model::services::https::Https;
+    use berth_cluster_model::services::{Service, ServiceStatus, Task, TaskReport, keys};
     use berth_wire::ids::ServiceId;
     use serde_json::json;
 

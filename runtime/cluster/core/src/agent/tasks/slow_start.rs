@@ -4,9 +4,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use berth_scheduler::services::TaskState;
-use berth_scheduler::services::agent::{LocalTasks, Observed};
-use berth_scheduler::{Health, State};
+use berth_cluster_model::services::TaskState;
+use berth_cluster_model::services::agent::{LocalTasks, Observed};
+use berth_cluster_model::{Health, State};
 use berth_wire::docker::ContainerInspect;
 use berth_wire::ids::TaskId;
 use berth_wire::labels::COMPOSE_SERVICE_LABEL;

@@ -3,10 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use berth_scheduler::State;
-use berth_scheduler::services::agent::{LocalTask, TaskStep};
-use berth_scheduler::services::render::create_body;
-use berth_scheduler::services::{Desired, Revision, Task};
+use berth_cluster_model::State;
+use berth_cluster_model::services::agent::{LocalTask, TaskStep};
+use berth_cluster_model::services::render::create_body;
+use berth_cluster_model::services::{Desired, Revision, Task};
 use berth_wire::ids::TaskId;
 use berth_wire::message;
 use berth_wire::message::{Fragment, Message, Remedy};

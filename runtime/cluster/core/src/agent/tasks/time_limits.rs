@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use berth_scheduler::State;
-use berth_scheduler::services::jobs::time_limit::next_expiry;
+use berth_cluster_model::State;
+use berth_cluster_model::services::jobs::time_limit::next_expiry;
 use berth_wire::ids::HostId;
 use tokio::time::{Instant, sleep_until};
 

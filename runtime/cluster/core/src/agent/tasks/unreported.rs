@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use berth_scheduler::services::agent::{TaskStep, plan_steps};
-use berth_scheduler::services::keys;
+use berth_cluster_model::services::agent::{TaskStep, plan_steps};
+use berth_cluster_model::services::keys;
 use berth_wire::labels::STACK_LABEL;
 use berth_wire::transaction::Write;
 

@@ -8,9 +8,9 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use berth_scheduler::volumes::VolumeMove;
-use berth_scheduler::volumes::restores::restorer::Download;
-use berth_scheduler::volumes::restores::{RestoredVolume, VolumeRestore, container_images, is_active};
+use berth_cluster_model::volumes::VolumeMove;
+use berth_cluster_model::volumes::restores::restorer::Download;
+use berth_cluster_model::volumes::restores::{RestoredVolume, VolumeRestore, container_images, is_active};
 use berth_volumes::restic::{Progress, ResticError};
 use berth_volumes::{VolumeSettings, check_space, pause};
 use berth_wire::ids::{CopyId, HostId};

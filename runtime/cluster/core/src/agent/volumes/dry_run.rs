@@ -3,9 +3,9 @@
 
 use std::io::{self, ErrorKind};
 
-use berth_scheduler::State;
-use berth_scheduler::volumes::VolumeMove;
-use berth_scheduler::volumes::users::{FutureTask, future_tasks};
+use berth_cluster_model::State;
+use berth_cluster_model::volumes::VolumeMove;
+use berth_cluster_model::volumes::users::{FutureTask, future_tasks};
 use berth_wire::docker::CreateRequest;
 use berth_wire::ids::HostId;
 use berth_wire::message;

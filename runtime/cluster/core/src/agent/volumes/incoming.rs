@@ -7,8 +7,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use berth_cluster_model::volumes::{MovePhase, VolumeMove};
 use berth_futures::boxed;
-use berth_scheduler::volumes::{MovePhase, VolumeMove};
 use berth_volumes::{Connection, Offer, Receiver, check_space};
 use berth_wire::ids::HostId;
 use berth_wire::message::MessageError;

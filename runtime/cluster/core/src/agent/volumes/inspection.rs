@@ -6,8 +6,8 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use berth_cluster_model::volumes::inspection::{Inspection, Inspections};
 use berth_exec::{Mount, MountTable};
-use berth_scheduler::volumes::inspection::{Inspection, Inspections};
 use berth_volumes::inspect::last_write;
 use berth_wire::ids::CopyId;
 use rustix::fs::{AtFlags, CWD, StatxFlags, statx};

@@ -5,9 +5,9 @@ use std::os::unix::net::UnixStream;
 use std::sync::Arc;
 use std::time::Duration;
 
+use berth_cluster_model::volumes::VolumeMove;
+use berth_cluster_model::volumes::mover::Transfer;
 use berth_futures::boxed;
-use berth_scheduler::volumes::VolumeMove;
-use berth_scheduler::volumes::mover::Transfer;
 use berth_volumes::{Connection, Control, Offer, Sender, VolumeSettings, pause};
 use berth_wire::ids::ContainerId;
 use berth_wire::message::MessageError;

@@ -5,13 +5,13 @@ use std::sync::Arc;
 use std::time::Duration;
 use std::{fs, io};
 
-use berth_futures::boxed;
-use berth_scheduler::State;
-use berth_scheduler::volumes::mover::Mark;
-use berth_scheduler::volumes::restores::restorer::{
+use berth_cluster_model::State;
+use berth_cluster_model::volumes::mover::Mark;
+use berth_cluster_model::volumes::restores::restorer::{
     Download, LocalRestores, RestoreStep, RunningUser, is_involved, plan_steps,
 };
-use berth_scheduler::volumes::restores::{VolumeRestore, is_active};
+use berth_cluster_model::volumes::restores::{VolumeRestore, is_active};
+use berth_futures::boxed;
 use berth_volumes::pause;
 use berth_wire::ids::{ContainerId, CopyId};
 use berth_wire::maps::CollectMap as _;

@@ -7,8 +7,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::body::Bytes;
-use berth_scheduler::State;
-use berth_scheduler::volumes::backups::Setting;
+use berth_cluster_model::State;
+use berth_cluster_model::volumes::backups::Setting;
 use berth_volumes::pause;
 use berth_volumes::restic::{Access, INSTALL_HINT, REQUIREMENT, Restic, ResticError};
 use berth_wire::ids::HostId;

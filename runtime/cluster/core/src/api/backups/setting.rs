@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use axum::body::Bytes;
-use berth_scheduler::State;
-use berth_scheduler::volumes::backups::{Setting, store_setting};
+use berth_cluster_model::State;
+use berth_cluster_model::volumes::backups::{Setting, store_setting};
 use berth_volumes::restic::{Access, Restic, ResticError};
 use berth_wire::backups::{SettingChange, SettingOutcome};
 use berth_wire::message::Fragment as _;

@@ -2,9 +2,9 @@
 
 use axum::Extension;
 use axum::body::Bytes;
-use berth_scheduler::State;
-use berth_scheduler::services::order::{self, Subject};
-use berth_scheduler::services::{Secret, SecretKind};
+use berth_cluster_model::State;
+use berth_cluster_model::services::order::{self, Subject};
+use berth_cluster_model::services::{Secret, SecretKind};
 use berth_wire::labels::COMPOSE_PROJECT_LABEL;
 use berth_wire::order::{StoredFile, Ticket};
 use tokio::time::{Instant, sleep};

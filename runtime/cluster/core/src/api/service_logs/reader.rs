@@ -5,7 +5,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use berth_scheduler::services::{Desired, Task, swarm_id};
+use berth_cluster_model::services::{Desired, Task, swarm_id};
 use berth_sdk::log_merge::LogSink;
 use berth_wire::clock;
 use berth_wire::ids::{HostId, ServiceId};

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use berth_scheduler::services::parse::ParsedSpec;
+use berth_cluster_model::services::parse::ParsedSpec;
 use berth_wire::docker::Mount;
 use berth_wire::host_paths::{docker_data_error, docker_data_subpath, shows_engine_data};
 

@@ -3,12 +3,12 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use berth_cluster_model::report::stacks::silent_host_warnings;
+use berth_cluster_model::services::Service;
+use berth_cluster_model::services::commands::{Rebuild, image_sources, images_of, unrequested_rebuild};
+use berth_cluster_model::services::parse::ParsedSpec;
+use berth_cluster_model::{Image, State};
 use berth_futures::boxed;
-use berth_scheduler::report::stacks::silent_host_warnings;
-use berth_scheduler::services::Service;
-use berth_scheduler::services::commands::{Rebuild, image_sources, images_of, unrequested_rebuild};
-use berth_scheduler::services::parse::ParsedSpec;
-use berth_scheduler::{Image, State};
 use berth_wire::https::{HTTPS_LABEL, PORT_LABEL};
 use berth_wire::ids::HostId;
 use berth_wire::message;

@@ -3,7 +3,7 @@
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use berth_scheduler::alerts::{AlertSetting, Channel, Outage, OutageStep, SealedUrl, blocker, retry_delay};
+use berth_cluster_model::alerts::{AlertSetting, Channel, Outage, OutageStep, SealedUrl, blocker, retry_delay};
 use berth_services::announce::LEASE_HEARTBEAT_INTERVAL;
 use berth_wire::ids::HostId;
 use berth_wire::problems::ProblemList;

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use berth_scheduler::alerts::{Attempt, Channel, SealedUrl};
+use berth_cluster_model::alerts::{Attempt, Channel, SealedUrl};
 use berth_wire::alerts::Alert;
 use bytes::Bytes;
 use http::{Method, Request, Uri, header};

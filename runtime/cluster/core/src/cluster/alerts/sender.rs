@@ -3,8 +3,10 @@
 use std::sync::Weak;
 use std::time::Duration;
 
-use berth_scheduler::State;
-use berth_scheduler::alerts::{Attempt, Channel, next_message, next_turn, record_attempt, record_name, retry_delay};
+use berth_cluster_model::State;
+use berth_cluster_model::alerts::{
+    Attempt, Channel, next_message, next_turn, record_attempt, record_name, retry_delay,
+};
 use berth_wire::alerts::Alert;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 

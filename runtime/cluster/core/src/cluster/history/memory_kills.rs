@@ -2,7 +2,7 @@
 
 use std::sync::Weak;
 
-use berth_scheduler::MemoryKill;
+use berth_cluster_model::MemoryKill;
 use berth_wire::history::{Entry, EntryKind};
 use berth_wire::problems::{Severity, Subject, SubjectKind};
 

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use berth_cluster_model::alerts::record_name;
 use berth_history::{Query, RETENTION_SECONDS, Span};
-use berth_scheduler::alerts::record_name;
 use berth_wire::history::{Entry, EntryKind};
 use berth_wire::problems::{Problem, ProblemKind, ProblemList};
 use tokio::time::{Instant, sleep_until};

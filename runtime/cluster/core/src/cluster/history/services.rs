@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use berth_scheduler::State;
-use berth_scheduler::services::{Change, Phase, Release, Service, TaskRef, TaskState};
+use berth_cluster_model::State;
+use berth_cluster_model::services::{Change, Phase, Release, Service, TaskRef, TaskState};
 use berth_wire::clock::NANOS_PER_SECOND;
 use berth_wire::duration;
 use berth_wire::history::{Entry, EntryKind};

@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use berth_scheduler::services::Service;
-use berth_scheduler::{Changes, State};
+use berth_cluster_model::services::Service;
+use berth_cluster_model::{Changes, State};
 use berth_wire::history::{Entry, EntryKind};
 use berth_wire::ids::{HostId, ServiceId};
 use berth_wire::network::changed_keys;
@@ -164,7 +164,7 @@ fn job_entries(old: &State, new: &State, id: &ServiceId, has_ended_attempt: bool
 
 #[cfg(test)]
 mod tests {
-    use berth_scheduler::services::{
+    use berth_cluster_model::services::{
         Change, History, Job, Phase, Release, ServiceStatus, Task, TaskReport, TaskState, keys,
     };
     use berth_wire::clock::NANOS_PER_SECOND;
@@ -230,7 +230,7 @@ mod tests {
                 outcome,
                 ..Release::default()
             }];
-            let key = berth_scheduler::keys::document_key("service-releases", "shop/history");
+            let key = berth_cluster_model::keys::document_key("service-releases", "shop/history");
             self.write(key, &json!(History { releases }))
         }
 

@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::Duration;
 
+use berth_cluster_model::problems::{self, MemberFault, Observations, OwnHost, Standing};
+use berth_cluster_model::{MemoryKill, State, StoredStatus};
 use berth_futures::boxed;
-use berth_scheduler::problems::{self, MemberFault, Observations, OwnHost, Standing};
-use berth_scheduler::{MemoryKill, State, StoredStatus};
 use berth_sdk::EngineClient;
 use berth_wire::cluster::CrashLoop;
 use berth_wire::docker::{ContainerInspect, ContainerSummary, EventMessage};

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use berth_scheduler::Changes;
-use berth_scheduler::problems::{self, FailingInstance, MemberFault, Observations, Standing};
+use berth_cluster_model::Changes;
+use berth_cluster_model::problems::{self, FailingInstance, MemberFault, Observations, Standing};
 use berth_services::registrations::Services;
 use berth_wire::cluster::CrashLoop;
 use berth_wire::ids::HostId;

@@ -2,9 +2,9 @@
 
 use std::io;
 
-use berth_scheduler::State;
-use berth_scheduler::recovery::{image_names, needed_images};
-use berth_scheduler::volumes::backups::Contents;
+use berth_cluster_model::State;
+use berth_cluster_model::recovery::{image_names, needed_images};
+use berth_cluster_model::volumes::backups::Contents;
 use berth_volumes::pause::wait_at;
 use berth_wire::docker::ImageInspect;
 use berth_wire::message;

@@ -3,8 +3,8 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-use berth_scheduler::volumes::hash_further_volumes;
-use berth_scheduler::{HostMonitoring, StoredStatus};
+use berth_cluster_model::volumes::hash_further_volumes;
+use berth_cluster_model::{HostMonitoring, StoredStatus};
 use berth_wire::cluster::{CrashLoop, Inventory};
 use berth_wire::docker::ContainerSummary;
 use berth_wire::ids::{ContainerId, ShortContainerId};

@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeSet, BinaryHeap};
 
-use berth_scheduler::{KEPT_LABELS, StoredStatus};
+use berth_cluster_model::{KEPT_LABELS, StoredStatus};
 use berth_wire::cluster::Inventory;
 use berth_wire::docker::ContainerSummary;
 use serde::Serialize;

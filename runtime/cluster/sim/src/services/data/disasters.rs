@@ -1,8 +1,8 @@
 //! The loss of most or all hosts: `berth cluster restore-quorum` and `berth recover`.
 
-use berth_scheduler::recovery::Recovery;
-use berth_scheduler::volumes::backups::Contents;
-use berth_scheduler::volumes::successions::Lineage;
+use berth_cluster_model::recovery::Recovery;
+use berth_cluster_model::volumes::backups::Contents;
+use berth_cluster_model::volumes::successions::Lineage;
 use berth_wire::data::{Standing, is_bind};
 use berth_wire::transaction::{DeleteWrite, Write};
 
@@ -61,7 +61,7 @@ impl World {
         let (time, store) = self.hosts[survivor].machine.store.take().expect("a store");
         self.lose_cluster(Some(survivor), time, store);
         for id in self.keyspace.head.leases.clone().keys() {
-            self.write_now(Write::delete(berth_scheduler::keys::document_key("leases", id)));
+            self.write_now(Write::delete(berth_cluster_model::keys::document_key("leases", id)));
         }
         let (setting, snapshots) = (setting(), self.snapshots());
         let lineage = Lineage::new(&self.keyspace.head, &setting, &snapshots, &self.successions());

@@ -2,9 +2,9 @@
 
 use std::rc::Rc;
 
-use berth_scheduler::volumes::evidence::{about_copy, about_start};
-use berth_scheduler::volumes::orders::{check_creation, check_replacement};
-use berth_scheduler::volumes::original_name;
+use berth_cluster_model::volumes::evidence::{about_copy, about_start};
+use berth_cluster_model::volumes::orders::{check_creation, check_replacement};
+use berth_cluster_model::volumes::original_name;
 use berth_wire::data::{Cause, Evidence, Standing, is_bind};
 use berth_wire::ids::{ContainerId, CopyId};
 use berth_wire::message::Message;

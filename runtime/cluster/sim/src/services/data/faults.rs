@@ -2,10 +2,10 @@
 
 use std::rc::Rc;
 
-use berth_scheduler::keys;
-use berth_scheduler::services::binds::before_host_removal;
-use berth_scheduler::volumes::MovePhase;
-use berth_scheduler::volumes::orders::record_removal;
+use berth_cluster_model::keys;
+use berth_cluster_model::services::binds::before_host_removal;
+use berth_cluster_model::volumes::MovePhase;
+use berth_cluster_model::volumes::orders::record_removal;
 use berth_wire::data::Standing;
 use berth_wire::ids::ContainerId;
 use berth_wire::transaction::Write;

@@ -2,9 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use berth_scheduler::State;
-use berth_scheduler::volumes::backups::BackupRecord;
-use berth_scheduler::volumes::restores::{RestorePhase, VolumeRestore};
+use berth_cluster_model::State;
+use berth_cluster_model::volumes::backups::BackupRecord;
+use berth_cluster_model::volumes::restores::{RestorePhase, VolumeRestore};
 use berth_wire::data::{Standing, is_bind};
 use berth_wire::ids::{ContainerId, CopyId, HostId, TaskId};
 

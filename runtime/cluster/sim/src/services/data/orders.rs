@@ -2,13 +2,13 @@
 
 use std::rc::Rc;
 
-use berth_scheduler::services::binds::abandon_path;
-use berth_scheduler::volumes::mover::Mark;
-use berth_scheduler::volumes::orders::abandon_volume;
-use berth_scheduler::volumes::original_name;
-use berth_scheduler::volumes::promotion::{Listings, PromoteOptions, plan_promotion};
-use berth_scheduler::volumes::restores::plan::plan_restores;
-use berth_scheduler::volumes::restores::start_restore;
+use berth_cluster_model::services::binds::abandon_path;
+use berth_cluster_model::volumes::mover::Mark;
+use berth_cluster_model::volumes::orders::abandon_volume;
+use berth_cluster_model::volumes::original_name;
+use berth_cluster_model::volumes::promotion::{Listings, PromoteOptions, plan_promotion};
+use berth_cluster_model::volumes::restores::plan::plan_restores;
+use berth_cluster_model::volumes::restores::start_restore;
 use berth_wire::clock::NANOS_PER_SECOND;
 use berth_wire::data::is_bind;
 use berth_wire::ids::HostId;

@@ -3,15 +3,15 @@
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use berth_scheduler::report::docker::task_document;
-use berth_scheduler::services::binds::{current_record, store_record};
-use berth_scheduler::services::commands::{Deploy, create_service, update_service};
-use berth_scheduler::services::parse::parse_spec;
-use berth_scheduler::services::stopping::set_stopped;
-use berth_scheduler::volumes::commands::check_not_moving;
-use berth_scheduler::volumes::evidence::{check_own_copy, is_used_by};
-use berth_scheduler::volumes::orders::check_not_lost;
-use berth_scheduler::{
+use berth_cluster_model::report::docker::task_document;
+use berth_cluster_model::services::binds::{current_record, store_record};
+use berth_cluster_model::services::commands::{Deploy, create_service, update_service};
+use berth_cluster_model::services::parse::parse_spec;
+use berth_cluster_model::services::stopping::set_stopped;
+use berth_cluster_model::volumes::commands::check_not_moving;
+use berth_cluster_model::volumes::evidence::{check_own_copy, is_used_by};
+use berth_cluster_model::volumes::orders::check_not_lost;
+use berth_cluster_model::{
     Container, Image, LocalResource, Request, ResourceLocation, RunState, State, force_remove_container,
     submit_create_request,
 };

@@ -3,13 +3,13 @@
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use berth_scheduler::volumes::backups::saver::{LocalCopy, SaveJob, Saver};
-use berth_scheduler::volumes::backups::{
+use berth_cluster_model::volumes::backups::saver::{LocalCopy, SaveJob, Saver};
+use berth_cluster_model::volumes::backups::{
     BackupFailure, BackupSuccess, CLUSTER, Contents, Keep, RepositoryEntry, SavedVolume, Setting, Snapshot, Succession,
     complete_snapshots, expired_snapshots, key, succession_tags, successions,
 };
-use berth_scheduler::volumes::restores::plan::plan_restores;
-use berth_scheduler::volumes::restores::{VolumeRestore, cancel_restore, start_restore};
+use berth_cluster_model::volumes::restores::plan::plan_restores;
+use berth_cluster_model::volumes::restores::{VolumeRestore, cancel_restore, start_restore};
 use berth_wire::clock::NANOS_PER_SECOND;
 use berth_wire::docker::VolumeKind;
 use berth_wire::ids::CopyId;

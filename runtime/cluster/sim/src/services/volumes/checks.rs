@@ -2,9 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use berth_scheduler::services::constraints::task_volumes;
-use berth_scheduler::volumes::{MovePhase, VolumeMove, old_copy_name, original_name};
-use berth_scheduler::{Container, ContainerState, RunState, State};
+use berth_cluster_model::services::constraints::task_volumes;
+use berth_cluster_model::volumes::{MovePhase, VolumeMove, old_copy_name, original_name};
+use berth_cluster_model::{Container, ContainerState, RunState, State};
 use berth_wire::ids::{ContainerId, CopyId};
 use berth_wire::message::Message;
 

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use berth_scheduler::{
+use berth_cluster_model::{
     Container, ContainerStatus, Health, Instance, LocalState, PlacementFailure, ReconcileStep, Request, RunState,
     may_run_on_host,
 };

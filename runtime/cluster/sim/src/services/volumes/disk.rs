@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use berth_scheduler::volumes::mover::Mark;
-use berth_scheduler::volumes::{old_copy_name, original_name};
+use berth_cluster_model::volumes::mover::Mark;
+use berth_cluster_model::volumes::{old_copy_name, original_name};
 use berth_wire::data::{Found, Notes, SaveCount, is_bind};
 use berth_wire::ids::{ContainerId, CopyId};
 

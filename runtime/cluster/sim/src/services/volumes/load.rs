@@ -2,10 +2,10 @@
 
 use std::rc::Rc;
 
-use berth_scheduler::volumes::commands::drain_with_volumes;
-use berth_scheduler::volumes::mover::Transfer;
-use berth_scheduler::volumes::{MovePhase, VolumeMove};
-use berth_scheduler::{LocalResource, Request, ResourceLocation, force_remove_container, submit_create_request};
+use berth_cluster_model::volumes::commands::drain_with_volumes;
+use berth_cluster_model::volumes::mover::Transfer;
+use berth_cluster_model::volumes::{MovePhase, VolumeMove};
+use berth_cluster_model::{LocalResource, Request, ResourceLocation, force_remove_container, submit_create_request};
 use berth_wire::cluster::Availability;
 use berth_wire::ids::{ContainerId, HostId};
 use berth_wire::reasons::Pin;

@@ -3,8 +3,8 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use berth_scheduler::volumes::VolumeMove;
-use berth_scheduler::volumes::mover::{LocalVolumes, Mark, MoverStep, Transfer, plan_steps};
+use berth_cluster_model::volumes::VolumeMove;
+use berth_cluster_model::volumes::mover::{LocalVolumes, Mark, MoverStep, Transfer, plan_steps};
 
 use super::disk::{Disk, Volume};
 use crate::services::bugs::ServiceBug;

@@ -2,12 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use berth_scheduler::State;
-use berth_scheduler::report::backups::backup_report;
-use berth_scheduler::services::constraints::task_volumes;
-use berth_scheduler::volumes::VolumeMove;
-use berth_scheduler::volumes::backups::{CLUSTER, Snapshot};
-use berth_scheduler::volumes::restores::{RestorePhase, VolumeRestore};
+use berth_cluster_model::State;
+use berth_cluster_model::report::backups::backup_report;
+use berth_cluster_model::services::constraints::task_volumes;
+use berth_cluster_model::volumes::VolumeMove;
+use berth_cluster_model::volumes::backups::{CLUSTER, Snapshot};
+use berth_cluster_model::volumes::restores::{RestorePhase, VolumeRestore};
 use berth_wire::backups::report::RowState;
 use berth_wire::ids::{ContainerId, CopyId, HostId};
 

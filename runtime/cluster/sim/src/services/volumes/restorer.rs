@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeSet, VecDeque};
 
-use berth_scheduler::volumes::mover::Mark;
-use berth_scheduler::volumes::restores::restorer::{
+use berth_cluster_model::volumes::mover::Mark;
+use berth_cluster_model::volumes::restores::restorer::{
     Download, LocalRestores, RestoreStep, RunningUser, is_involved, plan_steps,
 };
 use berth_wire::ids::CopyId;

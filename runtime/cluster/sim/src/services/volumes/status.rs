@@ -1,7 +1,7 @@
 //! A host's full status, from which the scheduler learns who uses which volume. It lags behind the engine.
 
-use berth_scheduler::services::swarm_id;
-use berth_scheduler::{StoredStatus, keys};
+use berth_cluster_model::services::swarm_id;
+use berth_cluster_model::{StoredStatus, keys};
 use berth_wire::data::is_bind;
 use berth_wire::docker::{ContainerSummary, MountPoint};
 use berth_wire::ids::{ContainerId, ShortContainerId};

@@ -1,0 +1,226 @@
+//! The changes of services and stacks that have not arrived.
+
+use berth_wire::ids::TaskId;
+use berth_wire::message::Message;
+use berth_wire::problems::{ProblemKind, Severity, Subject, SubjectKind};
+use berth_wire::reasons::Reason;
+use berth_wire::releases::ReleaseOutcome;
+
+use super::findings::{Findings, seconds, serious_if};
+use super::services::{Replicas, explain_by_task, fault_of, subject_of};
+use super::slots::{OwnTrouble, Slots, TroubleKind};
+use crate::causes::problems::{Advice, Fault, WorkloadProblem};
+use crate::report::docker::failure_message;
+use crate::schema::State;
+use crate::services::releases::{self, has_revision};
+use crate::services::{Change, History, Phase, Release, Service, TaskRef};
+
+/// A service whose deploy has failed, or was rolled back by itself.
+pub(super) struct FailedDeploy<'a> {
+    state: &'a State,
+    service: &'a Service,
+    failure: Message,
+    /// False once a rollback has brought back the old version.
+    is_unsettled: bool,
+}
+
+impl<'a> FailedDeploy<'a> {
+    pub(super) fn find(state: &'a State, service: &'a Service, troubles: &[&OwnTrouble]) -> Option<Self> {
+        let status = state.services.status(service);
+        let failure = failure_message(service, status)?;
+
+        // A new service's crash loop stays that when the deadline passes, too.
+        let replaces_version = matches!(service.change, Change::Update | Change::Rollback);
+        if !replaces_version && troubles.iter().any(|trouble| trouble.kind == TroubleKind::Loops) {
+            return None;
+        }
+
+        // A later release that has the old version need not touch the service, which then keeps its failure.
+        let is_unsettled = status.is_none_or(|status| status.phase != Phase::Completed);
+        let last_release = history_of(state, service).and_then(|history| history.releases.last());
+        if !is_unsettled && last_release.is_some_and(|last| last.is_good() && last.time > service.updated) {
+            return None;
+        }
+        Some(Self {
+            state,
+            service,
+            failure,
+            is_unsettled,
+        })
+    }
+
+    /// Whether a slot's trouble is with the version that has not come up.
+    pub(super) fn has_caused(&self, trouble: &OwnTrouble) -> bool {
+        let task = self.state.services.task(&trouble.task);
+        self.is_unsettled && task.is_some_and(|stored| stored.task.revision == self.service.current.revision)
+    }
+
+    /// `trouble` is the worst of those that the deploy has caused.
+    pub(super) fn report(
+        &self,
+        slots: &Slots,
+        replicas: Replicas,
+        trouble: Option<&OwnTrouble>,
+        findings: &mut Findings,
+    ) {
+        let Self { state, service, .. } = *self;
+        let named_task = failed_task(state, &self.failure);
+        let task = trouble
+            .and_then(|trouble| state.services.task(&trouble.task))
+            .or(named_task);
+        let fault = match task {
+            Some(task) => fault_of(task, trouble.map_or(1, |trouble| trouble.failures)),
+            None => fault_without_task(&self.failure),
+        };
+
+        let is_down = self.is_unsettled && replicas.is_down();
+        let is_rolled_back = !service.rollback_cause.is_empty();
+        let outcome = self.outcome(slots, replicas).map(Message::from);
+        let cause = WorkloadProblem::DeployFailed {
+            outage: replicas.outage(trouble).filter(|_| is_down),
+            is_rolled_back,
+            fault,
+            outcome,
+        };
+        let problem = findings.add(
+            ProblemKind::DeployFailed,
+            subject_of(service),
+            serious_if(is_down),
+            cause,
+        );
+        let problem = match task {
+            Some(task) => explain_by_task(problem, state, service, task),
+            None => problem
+                .quote(self.failure.text())
+                .advise([Advice::Explain(&service.name)]),
+        };
+
+        let failed = named_task.and_then(|task| Some(task.report?.time));
+        let since = failed.or(is_rolled_back.then_some(service.updated));
+        problem.since(since.map(seconds)).advise(self.way_back());
+    }
+
+    /// What serves in spite of the failure.
+    fn outcome(&self, slots: &Slots, Replicas { serving, wanted }: Replicas) -> Option<WorkloadProblem> {
+        let service = self.service;
+        let is_rolled_back = !service.rollback_cause.is_empty();
+        let is_old = |revision: &String| (*revision == service.current.revision) == is_rolled_back;
+        let old = slots.serving.iter().filter(|(revision, _)| is_old(revision));
+        let Some((revision, &count)) = old.max_by_key(|(_, count)| **count) else {
+            return (serving > 0).then_some(WorkloadProblem::Serving { serving, wanted });
+        };
+
+        let releases = history_of(self.state, service)
+            .into_iter()
+            .flat_map(|history| &history.releases);
+        let mut good = releases.filter(|release| release.is_good());
+        let release = good.rfind(|release| has_revision(self.state, release, &service.name, revision));
+        Some(WorkloadProblem::OldVersionServes {
+            release: release.map(|release| release.number),
+            serving: count,
+            wanted,
+        })
+    }
+
+    fn way_back(&self) -> Option<Advice<'a>> {
+        let service = self.service;
+        let (Some(project), Some(history)) = (service.compose_project(), history_of(self.state, service)) else {
+            return (service.change == Change::Update).then_some(Advice::RollBackService(&service.name));
+        };
+        let release = history.last_good()?.number;
+        Some(Advice::RollBackStack { project, release })
+    }
+}
+
+fn history_of<'a>(state: &'a State, service: &Service) -> Option<&'a History> {
+    Some(&state.services.histories.get(service.compose_project()?)?.value)
+}
+
+/// The start of the ID of the first task that a deploy's failure names.
+fn failed_task_id(failure: &Message) -> Option<&str> {
+    let Reason::TaskFailed { task } = failure.reason()? else {
+        return None;
+    };
+    Some(task)
+}
+
+fn failed_task<'a>(state: &'a State, failure: &Message) -> Option<TaskRef<'a>> {
+    task_by_prefix(state, failed_task_id(failure)?)
+}
+
+pub(super) fn task_by_prefix<'a>(state: &'a State, prefix: &str) -> Option<TaskRef<'a>> {
+    let (id, _) = state.services.tasks.range(TaskId::new(prefix)..).next()?;
+    state
+        .services
+        .task(id)
+        .filter(|_| !prefix.is_empty() && id.as_str().starts_with(prefix))
+}
+
+/// What can be said of a deploy's failure once no task shows it.
+pub(super) fn fault_without_task(failure: &Message) -> Fault {
+    match failed_task_id(failure) {
+        Some(_) => Fault::Forgotten,
+        None => Fault::Stalled,
+    }
+}
+
+/// The rollback to the release before the one that runs, if the service has another version there.
+pub(super) fn rollback_advice<'a>(state: &'a State, service: &'a Service) -> Option<Advice<'a>> {
+    let history = history_of(state, service)?;
+    let is_deployed = |release: &Release| has_revision(state, release, &service.name, &service.current.revision);
+    let last_good = history.last_good()?;
+    let target = if is_deployed(last_good) {
+        history.good_before(last_good)?
+    } else {
+        last_good
+    };
+
+    let has_other_version = target.services.contains_key(&service.name) && !is_deployed(target);
+    has_other_version.then_some(Advice::RollBackStack {
+        project: service.compose_project()?,
+        release: target.number,
+    })
+}
+
+/// Finds a failed release that is deployed. The list omits it while one of the stack's services says why.
+pub(super) fn examine_stack(state: &State, project: &str, findings: &mut Findings) {
+    let Some(history) = state.services.histories.get(project) else {
+        return;
+    };
+    let Some(last) = history
+        .releases
+        .last()
+        .filter(|last| last.outcome == ReleaseOutcome::Failed)
+    else {
+        return;
+    };
+
+    let mut services = state
+        .services
+        .live()
+        .filter(|service| service.compose_project() == Some(project));
+    let is_deployed = || {
+        releases::list(state, project)
+            .releases
+            .last()
+            .is_some_and(|row| row.is_current)
+    };
+    if services.all(|service| service.is_stopped) || !is_deployed() {
+        return;
+    }
+
+    let subject = Subject {
+        stack: Some(project.to_owned()),
+        ..Subject::new(SubjectKind::Stack, project)
+    };
+    let cause = WorkloadProblem::ReleaseFailed { number: last.number };
+    let rollback = history.last_good().map(|good| Advice::RollBackStack {
+        project,
+        release: good.number,
+    });
+    findings
+        .add(ProblemKind::DeployFailed, subject, Severity::Warning, cause)
+        .since(Some(seconds(last.time)))
+        .advise([Advice::Redeploy])
+        .advise(rollback);
+}

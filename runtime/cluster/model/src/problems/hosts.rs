@@ -1,0 +1,141 @@
+//! The problems of one host.
+
+use berth_wire::cluster::DiskSpace;
+use berth_wire::ids::HostId;
+use berth_wire::problems::{ProblemKind, Severity, Subject, SubjectKind};
+
+use super::Observations;
+use super::findings::{Clock, Findings, serious_if};
+use crate::causes::problems::{Advice, HostProblem};
+use crate::schema::{HostMonitoring, State, version};
+
+/// Berth is back within this many seconds of a restart or an upgrade. A longer stop is a problem.
+const MAX_RESTART_SECS: i64 = 30;
+/// A new host has its lease, member and tunnel within this many seconds. Until then, their lack is no problem.
+const MAX_JOIN_SECS: i64 = 30;
+/// A host certificate with less time left has missed its renewal by three days.
+const MIN_CERTIFICATE_SECS: i64 = 7 * 86_400;
+/// A disk gets a warning below 1/N of its size.
+const FILLING_DISK_DIVISOR: u64 = 10;
+/// A disk counts as full below 1/N of its size, or below [`MIN_FREE_BYTES`]. The alert rules use the same values.
+const FULL_DISK_DIVISOR: u64 = 20;
+const MIN_FREE_BYTES: u64 = 256 << 20;
+
+/// Whether a disk has so little space left that this is serious.
+#[must_use]
+pub fn is_disk_full(disk: DiskSpace) -> bool {
+    disk.free < MIN_FREE_BYTES.max(disk.total / FULL_DISK_DIVISOR)
+}
+
+pub(super) fn subject_of(state: &State, host: &HostId) -> Subject {
+    Subject {
+        id: Some(host.to_string()),
+        ..Subject::new(SubjectKind::Host, state.host_name(host))
+    }
+}
+
+pub(super) fn id_of<'a>(state: &'a State, host_name: &str) -> Option<&'a HostId> {
+    let mut hosts = state.hosts.iter();
+    hosts.find_map(|(id, host)| (host.name == host_name).then_some(id))
+}
+
+pub(super) fn is_joining(state: &State, id: &HostId, clock: &mut Clock) -> bool {
+    let joined = state.hosts.get(id).map(|host| host.since).filter(|time| *time != 0);
+    joined.is_some_and(|time| !clock.has_reached(time.saturating_add(MAX_JOIN_SECS)))
+}
+
+pub(super) fn examine(state: &State, observations: &Observations, id: &HostId, findings: &mut Findings) {
+    // A host's record comes before its first lease and status.
+    let is_arriving = !state.status.contains_key(id) && is_joining(state, id, &mut findings.clock);
+    if !state.hosts.contains_key(id) || is_arriving {
+        return;
+    }
+    let subject = || subject_of(state, id);
+    if state.is_host_lost(id) {
+        findings
+            .add(ProblemKind::HostLost, subject(), Severity::Warning, HostProblem::Lost)
+            .advise([Advice::ListHosts]);
+        return;
+    }
+
+    if !state.is_host_ready(id) {
+        // A host that has only just begun to watch must agree with the others.
+        let is_recorded = state.alerts.since(ProblemKind::HostStopped, &subject()).is_some();
+        let stopped = observations.stopped_since.get(id);
+        if is_recorded || stopped.is_some_and(|time| findings.clock.has_reached(time + MAX_RESTART_SECS)) {
+            findings
+                .add(
+                    ProblemKind::HostStopped,
+                    subject(),
+                    Severity::Warning,
+                    HostProblem::Stopped,
+                )
+                .advise([Advice::ListHosts]);
+        }
+    } else if state.restored.contains_key(id) {
+        findings.add(
+            ProblemKind::HostBehind,
+            subject(),
+            Severity::Warning,
+            HostProblem::Unconfirmed,
+        );
+    }
+    if let Some(host) = state.hosts.get(id)
+        && state.is_host_ready(id)
+        && version::is_outdated(state, host)
+    {
+        let version = host.version.clone();
+        let cause = HostProblem::Outdated { version };
+        findings.add(ProblemKind::HostOutdated, subject(), Severity::Serious, cause);
+    }
+    if state.faults.get(id).is_some_and(|faults| faults.is_behind) {
+        findings.add(
+            ProblemKind::HostBehind,
+            subject(),
+            Severity::Warning,
+            HostProblem::Behind,
+        );
+    }
+
+    let Some(status) = state.status.get(id) else { return };
+    examine_disk(subject(), &status.monitoring, findings);
+    if let Some(time) = status
+        .monitoring
+        .certificate_expiry
+        .and_then(|time| i64::try_from(time).ok())
+        && findings.clock.has_reached(time - MIN_CERTIFICATE_SECS)
+    {
+        let cause = HostProblem::CertificateNotRenewed { time };
+        findings
+            .add(ProblemKind::HostCertificate, subject(), Severity::Warning, cause)
+            .since(Some(time - MIN_CERTIFICATE_SECS));
+    }
+}
+
+pub(super) fn examine_disk(host: Subject, monitoring: &HostMonitoring, findings: &mut Findings) {
+    let is_filling = |disk: &DiskSpace| is_disk_full(*disk) || disk.free < disk.total / FILLING_DISK_DIVISOR;
+    match monitoring.disk.filter(is_filling) {
+        Some(disk @ DiskSpace { free, total }) => {
+            let percent = total.saturating_sub(free).saturating_mul(100) / total.max(1);
+            report_disk(
+                host,
+                serious_if(is_disk_full(disk)),
+                HostProblem::DiskFilling { percent, free },
+                findings,
+            );
+        }
+        None if monitoring.is_image_disk_full => {
+            report_disk(host, Severity::Warning, HostProblem::NoSpaceForImages, findings);
+        }
+        None => {}
+    }
+}
+
+pub(super) fn report_disk(host: Subject, severity: Severity, cause: HostProblem, findings: &mut Findings) {
+    let name_in_cluster = host.id.is_some().then(|| host.name.clone());
+    findings
+        .add(ProblemKind::DiskFull, host, severity, cause)
+        .advise([Advice::PruneImages {
+            host_name: name_in_cluster.as_deref(),
+        }]);
+}

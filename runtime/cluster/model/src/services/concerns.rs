@@ -1,0 +1,56 @@
+//! Which changes concern a host's task agent.
+
+use berth_wire::ids::{HostId, ServiceId};
+
+use super::Task;
+use super::agent::LocalTasks;
+use crate::schema::{Changes, State};
+
+impl Changes<'_> {
+    /// Whether the task agent of `host`, which has the tasks `local`, may have something else to do, save or write
+    /// back. If not, it can skip these changes.
+    #[must_use]
+    pub fn concern_tasks_on(self, host: &HostId, local: &LocalTasks) -> bool {
+        if self.concern_agent_without_tasks(host) {
+            return true;
+        }
+
+        let mut assigned = self.old.services.tasks_on(host).chain(self.new.services.tasks_on(host));
+        if local.is_empty() && assigned.next().is_none() {
+            return false;
+        }
+
+        // A task may wait for the tasks of a leaving service, on whichever host, to release a volume.
+        let concerns_host =
+            |task: &Task| task.is_on(host) || local.contains_key(&task.id) || self.is_service_leaving(&task.service);
+        let runs_here = |id: &ServiceId| {
+            let has_local_task = local.values().any(|task| task.record.service == *id);
+            has_local_task || self.new.services.tasks_of(id).any(|stored| stored.task.is_on(host))
+        };
+        self.old.network.active_range() != self.new.network.active_range()
+            || self.tasks().iter().any(|task| concerns_host(task))
+            || self.specs().into_iter().any(runs_here)
+            || self.claims().iter().any(|claim| claim.is_on(host))
+    }
+
+    /// Whether the changes concern the agent of `host` even if it has no tasks.
+    fn concern_agent_without_tasks(self, host: &HostId) -> bool {
+        // The first service makes a host search for containers that have lost their task.
+        let is_first_or_last_service = self.old.services.all.is_empty() != self.new.services.all.is_empty();
+        if self.touch_hosts() || self.new.restored.contains_key(host) || is_first_or_last_service {
+            return true;
+        }
+
+        // A host without tasks may still keep a service that is scaled to 0, with its secrets, if it has its volume.
+        let volume_record = |state: &State| state.slot_volumes.get(host).map(|record| record.index);
+        volume_record(self.old) != volume_record(self.new)
+            || self.touch_secrets()
+            || self.specs().into_iter().any(|id| self.is_service_leaving(id))
+    }
+
+    /// Whether the service is removed, stopped or scaled to 0, before or after the changes.
+    fn is_service_leaving(self, id: &ServiceId) -> bool {
+        let versions = self.versions(|state| state.services.all.get(id));
+        versions.iter().any(|service| service.is_leaving())
+    }
+}
