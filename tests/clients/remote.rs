@@ -142,7 +142,7 @@ fn ssh_context_reaches_all_hosts_without_a_docker_cli_there() {
     let mut command = Command::new("unshare");
     command.args(["--mount", "--pid", "--fork", "--kill-child", "sh", "-ec"]);
     command
-        .args([include_str!("../swarm/sshd.sh"), "sh"])
+        .args([include_str!("../cluster/sshd.sh"), "sh"])
         .arg(laptop.0.path());
     let sshd = hosts
         .lan

@@ -1,319 +1,186 @@
-//! The recorded history of client requests, responses and each member's watch events, and its consistency checker.
+//! The timeline, and what damage to a history costs.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+use std::path::PathBuf;
 
-use berth_checker::{Call, CallResult, NEVER_RETURNED, Op, RegisterValue, Verdict, check};
+use berth_harness::{FileSystem, Hosts, Project, Swarm, need_root, request_unix, until};
+use berth_wire::history::{Entry, EntryKind, Timeline};
+use berth_wire::problems::ProblemKind;
+use nix::sys::signal::Signal;
 
-use crate::replay::{Observation, check_index_cleared_errors};
+use crate::network::expect_that;
+use crate::power::{boot, cut_power};
+use crate::services::fixture::Fixture;
+use crate::{TIMEOUT, berth, expect_key, put_key, store_request};
 
-/// A recorded client request. Times are microseconds since the recording started.
-#[derive(Clone, Debug)]
-pub(crate) struct RecordedRequest {
-    pub(crate) key: String,
-    pub(crate) invoke: u64,
-    /// The response's arrival time and result, or `None` if the outcome is unknown.
-    pub(crate) outcome: Option<(u64, CallResult)>,
-    pub(crate) call: Call,
+const PROJECT: &str = "
+name: shop
+services:
+  web: {image: app, command: sleep 10000, stop_signal: SIGKILL, deploy: {update_config: {monitor: 200ms}}}
+";
+
+fn fetch(hosts: &Hosts, index: u8, target: &str) -> Timeline {
+    let response = request_unix(&hosts.path(index, "berth.sock"), "GET", target, &[], b"").unwrap();
+    assert_eq!(response.status, 200, "{}", response.text());
+    serde_json::from_value(response.json()).unwrap()
 }
 
-/// A key that was written exactly once, with a TTL.
-#[derive(Clone, Debug)]
-pub(crate) struct TtlKeyWrite {
-    pub(crate) key: String,
-    /// When the request that created this TTL key was sent, in microseconds since the recording started.
-    pub(crate) sent: u64,
-    /// The key's TTL, in microseconds.
-    pub(crate) ttl: u64,
-    /// The value written to this TTL key.
-    pub(crate) value: u64,
-    /// Whether the store acknowledged the write that created this TTL key.
-    pub(crate) acknowledged: bool,
+fn find<'a>(timeline: &'a Timeline, kind: EntryKind, name: &str) -> Option<&'a Entry> {
+    let mut entries = timeline.entries.iter();
+    entries.find(|entry| entry.kind == kind && entry.subject.name == name)
 }
 
-/// An event as a watcher saw it.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct WatchEvent {
-    pub(crate) index: u64,
-    pub(crate) key: String,
-    pub(crate) action: String,
-    /// The new value, or `None` for a delete.
-    pub(crate) value: Option<u64>,
-    pub(crate) prev: Option<RegisterValue>,
+#[track_caller]
+fn expect_entry(hosts: &Hosts, index: u8, kind: EntryKind, name: &str) -> Entry {
+    let timeline = expect_that(
+        || fetch(hosts, index, "/berth/history"),
+        |timeline| find(timeline, kind, name).is_some(),
+    );
+    find(&timeline, kind, name).unwrap().clone()
 }
 
-/// The events that one watcher received.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct WatchLog {
-    /// Events in arrival order, with arrival times.
-    pub(crate) events: Vec<(u64, WatchEvent)>,
-    /// Half-open index ranges that the server reported as cleared from its event history.
-    pub(crate) gaps: Vec<(u64, u64)>,
-    /// If the watched member left the cluster during the test, the index up to which it must have delivered
-    /// all events. Later events are optional but must have no gaps.
-    pub(crate) left: Option<u64>,
-    /// The watched key if this is a single-key watch; `None` for a recursive watch.
-    pub(crate) only_key: Option<String>,
+fn days(hosts: &Hosts, index: u8) -> Vec<PathBuf> {
+    let days = fs::read_dir(hosts.path(index, "data/history/v1")).into_iter().flatten();
+    days.map(|day| day.unwrap().path()).collect()
 }
 
-impl WatchLog {
-    /// The index up to which this watcher must have received every event, except those that the server
-    /// reported as cleared from its history.
-    pub(crate) fn last_required_index(&self) -> u64 {
-        let last = self.events.last().map_or(0, |(_, event)| event.index);
-        match self.left {
-            None => u64::MAX,
-            // When a member leaves, the test does not wait for its single-key watchers to catch up, so
-            // require events only up to the last one they received.
-            Some(_) if self.only_key.is_some() => last,
-            Some(departure) => departure.max(last),
-        }
-    }
-
-    fn watches_key_of(&self, event: &WatchEvent) -> bool {
-        self.only_key.as_ref().is_none_or(|key| *key == event.key)
-    }
+/// The number of entries that have been synced.
+fn stored_count(hosts: &Hosts, index: u8) -> usize {
+    let count = |day: PathBuf| fs::read_to_string(day.join("count")).ok()?.parse::<usize>().ok();
+    days(hosts, index).into_iter().filter_map(count).sum()
 }
 
-/// Everything recorded in one test run.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct History {
-    pub(crate) requests: Vec<RecordedRequest>,
-    pub(crate) leases: Vec<TtlKeyWrite>,
-    pub(crate) watch_logs: Vec<WatchLog>,
-    pub(crate) observations: Vec<Observation>,
-    /// The store index at which the recording began; watches start after it. None of the test's keys existed
-    /// at that point.
-    pub(crate) start_index: u64,
+fn wait_until_stored(hosts: &Hosts, index: u8) {
+    until("the history on disk", TIMEOUT, || {
+        let entries = fetch(hosts, index, "/berth/history/local").entries;
+        (stored_count(hosts, index) >= entries.len()).then_some(())
+    });
 }
 
-/// Statistics of a checked history, for the test output.
-#[derive(Debug, Default, PartialEq, Eq)]
-pub(crate) struct HistoryStats {
-    pub(crate) acknowledged: usize,
-    pub(crate) unknown: usize,
-    pub(crate) reads: usize,
-    pub(crate) events: usize,
-    pub(crate) gaps: usize,
-    /// Number of members that left the cluster during the run.
-    pub(crate) left: usize,
-    pub(crate) expired: usize,
-    pub(crate) undecided: usize,
-    /// Number of read results, quorum and non-quorum, in the history.
-    pub(crate) observations: usize,
+#[test]
+fn every_host_shows_what_has_happened_and_names_a_host_that_does_not_respond() {
+    let mut cluster = Fixture::start_berth();
+    Project::new(cluster.hosts(), "shop", PROJECT).compose("up -d").ok();
+    let job = "--mode replicated-job --restart-condition none --constraint node.hostname==host1";
+    let create = "service create -d -q --no-resolve-image --name report";
+    cluster.docker(&format!("{create} {job} app sh -c 'exit 7'")).ok();
+
+    let hosts = cluster.hosts();
+    expect_entry(hosts, 2, EntryKind::HostJoined, "host1");
+    let deploy = expect_entry(hosts, 2, EntryKind::Deploy, "shop");
+    assert!(deploy.text.starts_with("deploy of release 1 succeeded"), "{deploy:?}");
+    assert!(deploy.details[0].starts_with("by "), "{deploy:?}");
+    let run = expect_entry(hosts, 2, EntryKind::JobRun, "report");
+    assert_eq!(run.text, "run failed: exited with 7");
+    let began = expect_entry(hosts, 2, EntryKind::ProblemBegan, "report");
+    assert_eq!(began.problem, Some(ProblemKind::JobFailed));
+    cluster.docker("service rm report").ok();
+    let ended = expect_entry(hosts, 2, EntryKind::ProblemEnded, "report");
+
+    // A visitor of the web UI gets the same, without the person.
+    let public = store_request(hosts, 0, "GET", "/berth/history?since=0", "").unwrap();
+    let public: Timeline = serde_json::from_value(public).unwrap();
+    assert!(public.entries.iter().any(|entry| entry.id == deploy.id), "{public:?}");
+    assert!(
+        public.entries.iter().all(|entry| entry.details.is_empty()),
+        "{public:?}"
+    );
+    let later = format!("/berth/history?since={}", ended.time + 3_600);
+    assert_eq!(fetch(hosts, 0, &later), Timeline::default());
+    let socket = hosts.path(0, "cluster.sock");
+    let invalid = request_unix(&socket, "GET", "/berth/history?since=yesterday", &[], b"");
+    assert_eq!(invalid.unwrap().status, 400);
+
+    let hosts = cluster.swarm.hosts();
+    hosts.process(1).signal(Signal::SIGSTOP);
+    let timeline = expect_that(
+        || fetch(hosts, 2, "/berth/history"),
+        |timeline| timeline.entries.contains(&ended),
+    );
+    hosts.process(1).signal(Signal::SIGCONT);
+    assert!(timeline.missing_hosts.contains(&"host1".to_owned()), "{timeline:?}");
+    for expected in [deploy, run, began, ended] {
+        let same = timeline.entries.iter().filter(|entry| entry.id == expected.id);
+        assert_eq!(Vec::from_iter(same), [&expected]);
+    }
+    assert_eq!(find(&timeline, EntryKind::Deploy, "shop_web"), None);
+    assert_eq!(timeline.gaps, []);
 }
 
-pub(crate) type CheckResult<T = ()> = Result<T, String>;
-
-impl History {
-    /// Checks all invariants and returns the first violation.
-    pub(crate) fn check(&self) -> CheckResult<HistoryStats> {
-        let union = self.merge_watch_events()?;
-        self.watch_logs.iter().try_for_each(check_index_cleared_errors)?;
-        self.check_no_missed_events(&union)?;
-        self.check_acknowledged_writes(&union)?;
-        self.check_events_match_requests(&union)?;
-        self.replay(&union)?;
-        let mut counts = self.check_lease_expiry(&union)?;
-        for key in self
-            .requests
-            .iter()
-            .map(|request| &request.key)
-            .collect::<BTreeSet<_>>()
-        {
-            match check(&self.operations_on_key(key, &union)?) {
-                Verdict::Linearizable => (),
-                Verdict::Violation => return Err(format!("operations on {key} are not linearizable")),
-                Verdict::Undecided => counts.undecided += 1,
-            }
-        }
-        for request in &self.requests {
-            match (&request.outcome, request.call) {
-                (None, Call::Read) => (),
-                (None, _) => counts.unknown += 1,
-                (Some(_), Call::Read) => counts.reads += 1,
-                (Some(_), _) => counts.acknowledged += 1,
-            }
-        }
-        counts.events = union.len();
-        counts.observations = self.observations.len();
-        counts.gaps = self.watch_logs.iter().map(|watch_log| watch_log.gaps.len()).sum();
-        counts.left = self
-            .watch_logs
-            .iter()
-            .filter(|watch_log| watch_log.left.is_some())
-            .count();
-        Ok(counts)
-    }
-
-    /// The final state of the keys, if known.
-    pub(crate) fn final_state(&self) -> CheckResult<Option<BTreeMap<String, RegisterValue>>> {
-        self.replay(&self.merge_watch_events()?)
-    }
-
-    /// Merges all watchers' events by index, checking that they agree and arrived once and in order.
-    fn merge_watch_events(&self) -> CheckResult<BTreeMap<u64, WatchEvent>> {
-        let mut union: BTreeMap<u64, WatchEvent> = BTreeMap::new();
-        for (member, watch_log) in self.watch_logs.iter().enumerate() {
-            let mut last = 0;
-            for (_, event) in &watch_log.events {
-                if event.index <= last {
-                    return Err(format!("member {member} delivered event {} after {last}", event.index));
-                }
-                last = event.index;
-                match union.get(&event.index) {
-                    Some(known) if known != event => {
-                        return Err(format!("member {member} sent {event:?}, another one {known:?}"));
-                    }
-                    Some(_) => (),
-                    None => {
-                        union.insert(event.index, event.clone());
-                    }
-                }
-            }
-        }
-        Ok(union)
-    }
-
-    /// Checks that every watcher received every event, except those for which it got an "event index cleared" error.
-    fn check_no_missed_events(&self, union: &BTreeMap<u64, WatchEvent>) -> CheckResult {
-        for (member, watch_log) in self.watch_logs.iter().enumerate() {
-            let seen: BTreeSet<u64> = watch_log.events.iter().map(|(_, event)| event.index).collect();
-            let last_required = watch_log.last_required_index();
-            for (_, event) in &watch_log.events {
-                if !watch_log.watches_key_of(event) {
-                    return Err(format!("member {member} sent {event:?} to a watcher of another key"));
-                }
-            }
-            let required = union.values().filter(|event| watch_log.watches_key_of(event));
-            for index in required
-                .map(|event| &event.index)
-                .filter(|index| **index <= last_required && !seen.contains(index))
-            {
-                let cleared = watch_log.gaps.iter().any(|(from, to)| (*from..*to).contains(index));
-                if !cleared {
-                    return Err(format!("member {member} never delivered event {index}"));
-                }
-            }
-        }
-        Ok(())
-    }
-
-    fn check_acknowledged_writes(&self, union: &BTreeMap<u64, WatchEvent>) -> CheckResult {
-        let mut given = BTreeSet::new();
-        for request in &self.requests {
-            let Some((_, CallResult::Done { modified, prev })) = request.outcome else {
-                continue;
-            };
-            if !given.insert(modified) {
-                return Err(format!("index {modified} was given twice"));
-            }
-            let Some(event) = union.get(&modified) else {
-                return Err(format!("an acknowledged write is lost: {request:?}"));
-            };
-            if (&event.key, event.value, event.prev) != (&request.key, written_value(request.call), prev) {
-                return Err(format!("acknowledged was {request:?}, the event was {event:?}"));
-            }
-        }
-        Ok(())
-    }
-
-    /// Checks that every key with a TTL expired, and none early.
-    fn check_lease_expiry(&self, union: &BTreeMap<u64, WatchEvent>) -> CheckResult<HistoryStats> {
-        let mut counts = HistoryStats::default();
-        for lease in &self.leases {
-            let expiry = union
-                .values()
-                .find(|event| event.key == lease.key && event.action == "expire");
-            let Some(expiry) = expiry else {
-                if lease.acknowledged {
-                    return Err(format!("{lease:?} never expired"));
-                }
-                continue;
-            };
-            let seen = self.watch_logs.iter().flat_map(|watch_log| &watch_log.events);
-            let first = seen
-                .filter(|(_, event)| event.index == expiry.index)
-                .map(|(at, _)| *at)
-                .min();
-            if first.is_some_and(|at| at < lease.sent + lease.ttl) {
-                return Err(format!("{lease:?} expired early: at {first:?}"));
-            }
-            counts.expired += 1;
-        }
-        Ok(counts)
-    }
-
-    /// Collects the operations on `key` for the linearizability check. Every written value is unique, so the
-    /// watch events show whether a write that got no response was applied.
-    fn operations_on_key(&self, key: &str, union: &BTreeMap<u64, WatchEvent>) -> CheckResult<Vec<Op>> {
-        let mut ops = Vec::new();
-        let mut open_removals = 0_usize;
-        let mut explained = BTreeSet::new();
-        let of_key = || self.requests.iter().filter(|request| request.key == key);
-        for request in of_key() {
-            let (back, result) = match request.outcome {
-                Some(outcome) => outcome,
-                None if request.call == Call::Read => continue,
-                None if written_value(request.call).is_none() => {
-                    open_removals += 1;
-                    continue;
-                }
-                None => {
-                    let own = union
-                        .values()
-                        .find(|event| event.key == key && event.value == written_value(request.call));
-                    let Some(own) = own else { continue };
-                    (
-                        NEVER_RETURNED,
-                        CallResult::Done {
-                            modified: own.index,
-                            prev: own.prev,
-                        },
-                    )
-                }
-            };
-            if let CallResult::Done { modified, .. } = result {
-                explained.insert(modified);
-            }
-            ops.push(Op {
-                invoke: request.invoke,
-                returned_at: back,
-                call: request.call,
-                response: result,
-            });
-        }
-        let earliest = of_key()
-            .filter(|request| request.outcome.is_none() && written_value(request.call).is_none())
-            .map(|request| request.invoke)
-            .min();
-        for event in union.values().filter(|event| event.key == key) {
-            if explained.contains(&event.index) {
-                continue;
-            }
-            // No acknowledged request explains this event, so attribute it to a delete that got no response.
-            // Such deletes are interchangeable.
-            if event.value.is_some() || open_removals == 0 {
-                return Err(format!("no request explains {event:?}"));
-            }
-            open_removals -= 1;
-            ops.push(Op {
-                invoke: earliest.unwrap_or(0),
-                returned_at: NEVER_RETURNED,
-                call: Call::Delete,
-                response: CallResult::Done {
-                    modified: event.index,
-                    prev: event.prev,
-                },
-            });
-        }
-        Ok(ops)
-    }
+fn start_one(hosts: Hosts) -> Fixture {
+    hosts.join_all();
+    Fixture::new(Swarm::berth(hosts))
 }
 
-/// The value that a client operation writes, or `None` for reads, deletes and expiry.
-pub(crate) fn written_value(call: Call) -> Option<u64> {
-    match call {
-        Call::Set(value) | Call::Create(value) | Call::Update(value) | Call::Swap { value, .. } => Some(value),
-        Call::Read | Call::Delete | Call::CompareDelete(_) | Call::Expire => None,
+/// Deploys and removes a service, so that only the history knows of it.
+#[track_caller]
+fn deploy_and_remove(cluster: &Fixture, name: &str) -> Entry {
+    cluster.run_service(name, 1, "--stop-signal KILL app sleep 10000");
+    let entry = expect_entry(cluster.hosts(), 0, EntryKind::Deploy, name);
+    cluster.docker(&format!("service rm {name}")).ok();
+    cluster.expect_lines("ps -aq", &[]);
+    entry
+}
+
+#[test]
+fn a_power_loss_and_damage_cost_nothing_but_history() {
+    need_root();
+    let mut cluster = start_one(Hosts::start_on(&berth(), 1, FileSystem::Ext4, 1_024));
+    let first = deploy_and_remove(&cluster, "first");
+    wait_until_stored(cluster.hosts(), 0);
+    put_key(cluster.hosts(), 0, "kept", "yes");
+
+    // Its entry is being written, or waits.
+    cluster.create("cut", "--replicas 0 app").ok();
+    cut_power(cluster.swarm.hosts(), 0);
+    boot(cluster.swarm.hosts(), 0);
+    expect_key(cluster.hosts(), 0, "kept", "yes");
+    expect_entry(cluster.hosts(), 0, EntryKind::Deploy, "cut");
+    let timeline = fetch(cluster.hosts(), 0, "/berth/history");
+    assert!(
+        timeline.entries.contains(&first) || !timeline.gaps.is_empty(),
+        "{timeline:?}"
+    );
+
+    wait_until_stored(cluster.hosts(), 0);
+    for day in days(cluster.hosts(), 0) {
+        drop(fs::write(day.join("sled/db"), [0xa5; 100_000]));
     }
+    let second = deploy_and_remove(&cluster, "second");
+    let is_damaged = |timeline: &Timeline| timeline.gaps.iter().any(|gap| gap.cause == "its history is damaged");
+    let timeline = expect_that(|| fetch(cluster.hosts(), 0, "/berth/history"), is_damaged);
+    assert!(!timeline.entries.contains(&first), "{timeline:?}");
+    assert!(timeline.gaps.iter().all(|gap| gap.host == "host0"), "{timeline:?}");
+    expect_that(
+        || fetch(cluster.hosts(), 0, "/berth/history"),
+        |timeline| timeline.entries.contains(&second),
+    );
+    wait_until_stored(cluster.hosts(), 0);
+}
+
+#[test]
+fn entries_wait_while_the_disk_is_full() {
+    need_root();
+    let cluster = start_one(Hosts::start_with_disks(&berth(), 1));
+    let hosts = cluster.hosts();
+    expect_entry(hosts, 0, EntryKind::HostJoined, "host0");
+    wait_until_stored(hosts, 0);
+
+    hosts.set_free_space(0, 200);
+    let count = stored_count(hosts, 0);
+    let waiting = deploy_and_remove(&cluster, "web");
+    until("a write that waits", TIMEOUT, || {
+        hosts.log(0).contains("cannot write the history").then_some(())
+    });
+    hosts.set_free_space(0, 0);
+    expect_entry(hosts, 0, EntryKind::HostJoined, "host0");
+    assert_eq!(stored_count(hosts, 0), count);
+
+    hosts.set_free_space(0, 2_000);
+    wait_until_stored(hosts, 0);
+    let timeline = expect_that(
+        || fetch(hosts, 0, "/berth/history"),
+        |timeline| timeline.gaps.is_empty(),
+    );
+    assert!(timeline.entries.contains(&waiting), "{timeline:?}");
 }

@@ -42,7 +42,7 @@ commands:
   test --rest   the second tier: all other tests, and a check that the client compiles for macOS
   test --all    both tiers; with BERTH_TEST_FULL=1 also rustdoc, and long tests with all their rounds
   test [NAME..] [--except NAME..]
-                select tests by parts of their full names, such as swarm, berth-store or docker_api::exec
+                select tests by parts of their full names, such as cluster, berth-store or docker_api::exec
   ci            test --all, plus the dependency rules where cargo-deny is installed
   fuzz [NAME..] run each fuzz target for ten minutes, or for BERTH_FUZZ_SECONDS; needs cargo-fuzz
   bench [ARGS]  benchmark Berth against the newest packaged etcd, crun, runc, docker and proxies, and print the ratios

@@ -13,7 +13,7 @@ use crate::cargo;
 /// A test binary and the working directory that cargo would run it in.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct TestBinary {
-    /// The test binary's name: for example `swarm` for a black-box suite, `berth-store` for a crate's unit
+    /// The test binary's name: for example `cluster` for a black-box suite, `berth-store` for a crate's unit
     /// tests, `berth-store/model` for its integration tests.
     pub(super) name: String,
     pub(super) path: PathBuf,

@@ -162,7 +162,7 @@ mod tests {
 
     #[test]
     fn election_tests_never_run_beside_heavy_ones() {
-        let programs = ["berth-sim/seeds", "cluster"];
+        let programs = ["berth-sim/seeds", "store"];
         assert_eq!(
             next(&mut queue_for_binaries(&programs), &[SchedulingGroup::Election], 0.0),
             Some(SchedulingGroup::Election)
@@ -187,7 +187,7 @@ mod tests {
 
     #[test]
     fn a_few_waiting_tests_run_beside_election_tests() {
-        let next = |running: &[SchedulingGroup]| next(&mut queue_for_binaries(&["cli", "cluster"]), running, 0.0);
+        let next = |running: &[SchedulingGroup]| next(&mut queue_for_binaries(&["cli", "store"]), running, 0.0);
         assert_eq!(
             next(&[SchedulingGroup::Election, SchedulingGroup::Waiting]),
             Some(SchedulingGroup::Waiting)

@@ -92,7 +92,7 @@ mod tests {
 
     fn select(line: &str) -> anyhow::Result<String> {
         let arguments: Vec<String> = line.split_whitespace().map(str::to_owned).collect();
-        let all = ["berth-store", "cli", "clients", "swarm"].map(Test::example).into();
+        let all = ["berth-store", "cli", "clients", "cluster"].map(Test::example).into();
         let (_, tests) = TestSelection::parse(&arguments)?.select(all)?;
         Ok(Vec::from_iter(tests.iter().map(|test| &*test.program.name)).join(" "))
     }
@@ -100,8 +100,8 @@ mod tests {
     #[test]
     fn a_part_and_its_exception_cover_all_tests() -> anyhow::Result<()> {
         assert_eq!(select("cli")?, "cli clients");
-        assert_eq!(select("--except cli")?, "berth-store swarm");
-        assert_eq!(select("cli --except clients swarm")?, "cli");
+        assert_eq!(select("--except cli")?, "berth-store cluster");
+        assert_eq!(select("cli --except clients cluster")?, "cli");
         assert!(select("typo").is_err() && select("--except typo").is_err() && select("cli --all").is_err());
         Ok(())
     }

@@ -1,5 +1,5 @@
 //! Host fault injection and the final repair. A simulated power cut kills all processes of a host but keeps
-//! its page cache; `tests/cluster/power.rs` tests the loss of unsynced data.
+//! its page cache; `tests/store/power.rs` tests the loss of unsynced data.
 
 use std::time::{Duration, Instant};
 

@@ -11,7 +11,7 @@ use crate::{TIMEOUT, start_cluster};
 fn script(name: &str) -> Command {
     let mut command = Command::new("/usr/bin/python3");
     command.current_dir(env!("CARGO_MANIFEST_DIR"));
-    command.args(["-B", &format!("tests/swarm/openapi/{name}.py")]);
+    command.args(["-B", &format!("tests/cluster/openapi/{name}.py")]);
     command
 }
 

@@ -65,7 +65,7 @@ fn run_script(name: &str, needs_image: bool) {
     if needs_image {
         save_postgres_image(&image);
     }
-    let scripts = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/swarm/procedures/scripts");
+    let scripts = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/cluster/procedures/scripts");
     let mut command = Command::new("unshare");
     command
         .args(["--net", "--mount-proc", "--pid", "--kill-child", "bash"])

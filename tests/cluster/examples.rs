@@ -63,7 +63,7 @@ impl Example {
     fn import(&self, kind: &str, hosts: &[u8]) {
         let mut command = Command::new("bash");
         command
-            .arg(repository_path("tests/swarm/examples/images.sh"))
+            .arg(repository_path("tests/cluster/examples/images.sh"))
             .arg(kind)
             .arg(self.hosts.binary().program())
             .args(hosts.iter().map(|host| self.hosts.path(*host, "berth.sock")))
@@ -254,7 +254,7 @@ fn start_test_ca(example: &mut Example, proxy: u8) -> (Process, TestDnsServer) {
         let dns = TestDnsServer::start(zone);
         let mut pebble = Command::new("sh");
         pebble
-            .arg(repository_path("tests/swarm/examples/pebble.sh"))
+            .arg(repository_path("tests/cluster/examples/pebble.sh"))
             .args([ROUTER, &dns.address().to_string()])
             .current_dir(directory);
         (Process::start(&mut pebble, &directory.join("pebble.log")), dns)

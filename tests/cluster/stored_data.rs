@@ -45,7 +45,7 @@ fn check(release: &str, part: &str) {
     let mut command = Command::new("unshare");
     command
         .args(["--net", "--mount-proc", "--pid", "--kill-child", "bash"])
-        .arg(Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/swarm/stored_data/check.sh"))
+        .arg(Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/cluster/stored_data/check.sh"))
         .args([release, part])
         .env_clear()
         .env("PATH", std::env::var_os("PATH").unwrap())

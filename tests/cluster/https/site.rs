@@ -38,7 +38,7 @@ fn web_program() -> &'static Path {
             .envs([("GOPATH", "/usr/share/gocode"), ("GO111MODULE", "off")])
             .env("CGO_ENABLED", "0")
             .env("GOCACHE", cache.join("go-cache"))
-            .current_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/swarm/https/web"));
+            .current_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/cluster/https/web"));
         run(&mut build, LONG_TIMEOUT).ok();
         cache.join("web")
     })
