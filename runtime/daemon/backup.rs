@@ -8,8 +8,8 @@ use std::path::{Path, PathBuf};
 
 use anyhow::Context;
 use berth_cli::args::{BackupArgs, Output, RestoreArgs};
-use berth_cli::exit::{FAILED, Failure, Outcome, error_message, store_failure};
-use berth_cli::terminal::{eprint_message, laid_out, print};
+use berth_cli::plumbing::exit::{FAILED, Failure, Outcome, error_message, store_failure};
+use berth_cli::plumbing::terminal::{eprint_message, laid_out, print};
 use berth_cli::with_user_hint;
 use berth_node::{BackupHeader, BackupVerifier, InitialCluster, RestoreError, RestoreOptions};
 use berth_sdk::{BackupStream, EtcdClient, SdkError};

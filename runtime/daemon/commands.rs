@@ -2,9 +2,10 @@
 
 use anyhow::{Context, bail};
 use berth_cli::args::{EngineArgs, GlobalFlags, ProxyArgs, ServeArgs, StoreArgs};
-use berth_cli::exit::Failure;
-use berth_cli::shutdown::ShutdownListener;
-use berth_cli::{CommandFuture, DaemonCommand, log};
+use berth_cli::plumbing::exit::Failure;
+use berth_cli::plumbing::log;
+use berth_cli::plumbing::shutdown::ShutdownListener;
+use berth_cli::{CommandFuture, DaemonCommand};
 use berth_sdk::EtcdClient;
 
 use crate::cleanup::cleanup_only_start_gate;

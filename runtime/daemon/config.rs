@@ -11,9 +11,9 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, bail};
-pub(crate) use berth_cli::addresses::{has_ipv6, resolve_addresses};
 use berth_cli::args::{DnsFlags, EngineApiTlsFlags, EngineFlags, GlobalFlags, ServeArgs, StoreFlags};
-use berth_cli::log;
+pub(crate) use berth_cli::plumbing::addresses::{has_ipv6, resolve_addresses};
+use berth_cli::plumbing::log;
 use berth_dns::Zone;
 use berth_dns_protocol::{SrvDiscovery, write_dropped_query_metrics};
 use berth_docker_api::{ApiConfig, FrontProcessUser, TcpConfig};

@@ -12,8 +12,8 @@ mod show;
 
 use anyhow::anyhow;
 use berth_cli::args::DemoArgs;
-use berth_cli::exit::{FAILED, Failure, INTERRUPTED, Outcome};
-use berth_cli::terminal::{StopSignals, print_line};
+use berth_cli::plumbing::exit::{FAILED, Failure, INTERRUPTED, Outcome};
+use berth_cli::plumbing::terminal::{StopSignals, print_line};
 
 use environment::DemoEnvironment;
 pub(crate) use janitor::{JANITOR_SUBCOMMAND, run as janitor};

@@ -9,9 +9,9 @@ use std::path::{Path, PathBuf};
 use berth_cli::args::StoreFlags;
 use berth_cli::args::etcd::{self as etcd_args, EtcdAction, FlagError, ParsedFlags, config_error};
 use berth_cli::config_yaml;
-use berth_cli::exit;
-use berth_cli::log;
-use berth_cli::terminal::{print, print_diagnostic};
+use berth_cli::plumbing::exit;
+use berth_cli::plumbing::log;
+use berth_cli::plumbing::terminal::{print, print_diagnostic};
 use berth_node::{ETCD_VERSION, InitialCluster, NodeConfig, ProxyConfig};
 
 use crate::config::proxy;

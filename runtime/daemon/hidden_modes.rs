@@ -2,7 +2,7 @@
 
 use std::process::exit;
 
-use berth_cli::{log, terminal};
+use berth_cli::plumbing::{log, terminal};
 
 use crate::{demo, hello};
 

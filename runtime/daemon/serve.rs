@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use anyhow::Context;
-use berth_cli::exit::error_message;
-use berth_cli::shutdown::ShutdownListener;
+use berth_cli::plumbing::exit::error_message;
+use berth_cli::plumbing::shutdown::ShutdownListener;
 use berth_dns::DnsListeners;
 use berth_docker_api::{ApiConfig, Daemon};
 use berth_engine::{ClusterHooks, EngineConfig, RemoteServices, ShutdownMode};

@@ -34,6 +34,9 @@ const ACYCLIC_CRATES: [(&str, usize); 8] = [
     ("server/store/node/src", 1),
 ];
 
+/// These only sort modules, so theirs count as top-level ones.
+const FOLDERS: [&str; 2] = ["client/cli/src/commands", "client/cli/src/plumbing"];
+
 /// Maps each module to the modules that it references.
 type ModuleGraph = BTreeMap<String, BTreeSet<String>>;
 
@@ -69,7 +72,8 @@ fn module_graph(dir: &str, depth: usize) -> ModuleGraph {
         if path.ends_with("lib.rs") || path.ends_with("tests.rs") {
             continue;
         }
-        let module = relative.with_extension("");
+        let folder = FOLDERS.iter().find_map(|folder| path.strip_prefix(folder).ok());
+        let module = folder.unwrap_or(relative).with_extension("");
         let module: Vec<_> = module.iter().take(depth).map(|part| part.to_string_lossy()).collect();
         let text: String = read_repository_file(Path::new(&path))
             .lines()
@@ -77,6 +81,9 @@ fn module_graph(dir: &str, depth: usize) -> ModuleGraph {
             .filter(|line| !line.trim_start().starts_with("//"))
             .map(|line| format!("{line}\n"))
             .collect();
+        let text = text
+            .replace("crate::commands::", "crate::")
+            .replace("crate::plumbing::", "crate::");
         texts.push((module.join("::"), text));
     }
     let modules: BTreeSet<String> = texts.iter().map(|(module, _)| module.clone()).collect();

@@ -9,10 +9,10 @@ use clap_complete::engine::{ArgValueCandidates, ArgValueCompleter, CompletionCan
 use clap_complete::env::Shells;
 
 use crate::args::{self, Cli};
-use crate::docker::containers::engine_client;
-use crate::exit::Failure;
-use crate::keys::kv::StoreSession;
-use crate::terminal::is_plain_word;
+use crate::commands::docker::containers::engine_client;
+use crate::commands::keys::kv::StoreSession;
+use crate::plumbing::exit::Failure;
+use crate::plumbing::terminal::is_plain_word;
 use berth_services::announce::services_directory;
 
 /// Environment variable that the shell sets to request completions.

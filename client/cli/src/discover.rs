@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use berth_dns_protocol::SrvDiscovery;
 use tokio::runtime::Runtime;
 
-use crate::exit::{Failure, STORE_UNREACHABLE};
+use crate::plumbing::exit::{Failure, STORE_UNREACHABLE};
 
 /// Resolves `_etcd-client._tcp.DOMAIN` and its TLS variant to a comma-separated list of client URLs.
 pub(crate) fn resolve_srv_endpoints(

@@ -13,13 +13,12 @@ use crate::args::{
     self, BackupArgs, Cli, Command, DemoArgs, EngineArgs, GlobalFlags, ProxyArgs, RestoreArgs, RmArgs, ServeArgs,
     StoreArgs,
 };
+use crate::commands::{cert, compose, docker, hosts, keys, services, status, supervisors, ui};
 use crate::config_file::{self, ConfigError};
-use crate::exit::{ENGINE_ERROR, FAILED, Failure, Outcome};
 use crate::in_container::own_endpoint;
-use crate::{
-    cert, complete, compose, discover, docker, help, hosts, keys, open_files, remote, services, status, supervisors,
-    terminal, ui,
-};
+use crate::plumbing::exit::{ENGINE_ERROR, FAILED, Failure, Outcome};
+use crate::plumbing::{open_files, terminal};
+use crate::{complete, discover, help, remote};
 
 /// Exit code for a usage error, unless docker or etcdctl use a different one.
 const USAGE_EXIT_CODE: u8 = 2;
@@ -54,7 +53,7 @@ pub fn run_hidden_mode(name: &str) {
     match name {
         remote::ssh::SUBCOMMAND => remote::ssh::exec(),
         #[cfg(target_os = "linux")]
-        crate::child::GUARD_SUBCOMMAND => crate::child::guard(),
+        crate::plumbing::child::GUARD_SUBCOMMAND => crate::plumbing::child::guard(),
         help::manual::MANUAL_SUBCOMMAND => help::manual::run(),
         _ => {}
     }

@@ -12,7 +12,7 @@ use clap::error::{ContextKind, ErrorKind};
 use clap::{Arg, ArgAction, Command, CommandFactory as _, Error};
 
 use crate::args::Cli;
-use crate::terminal::{print_raw, write_stderr_raw};
+use crate::plumbing::terminal::{print_raw, write_stderr_raw};
 
 /// The top-level usage line.
 const USAGE: &str = "berth [OPTIONS] <COMMAND>";

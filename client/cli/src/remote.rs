@@ -12,8 +12,8 @@ use berth_sdk::{ClientTls, Endpoint, EngineClient, EtcdClient};
 use berth_wire::grants::{DOCKER_PORT, KEYS_PORT};
 
 use crate::args::{Command, ComposeCommand, DockerCommand, GlobalFlags, LOCAL_SOCKET};
-use crate::exit::{FAILED, Failure, Outcome};
-use crate::terminal::{print_diagnostic, shell_line};
+use crate::plumbing::exit::{FAILED, Failure, Outcome};
+use crate::plumbing::terminal::{print_diagnostic, shell_line};
 use multiplex::Api;
 use ssh::SshUrl;
 

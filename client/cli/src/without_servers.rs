@@ -4,9 +4,11 @@ use std::ffi::OsString;
 
 use crate::applet::{Applet, select_applet};
 use crate::args::GlobalFlags;
+use crate::commands::keys;
+use crate::complete;
 use crate::dispatch::{CommandFuture, DaemonCommand, run, run_hidden_mode};
-use crate::exit::{FAILED, Failure};
-use crate::{complete, keys, terminal};
+use crate::plumbing::exit::{FAILED, Failure};
+use crate::plumbing::terminal;
 
 /// Runs this process's command line, and exits.
 pub fn main() -> ! {

@@ -6,7 +6,7 @@ use std::process::exit;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
-use berth_cli::terminal::{print_line, shell_line};
+use berth_cli::plumbing::terminal::{print_line, shell_line};
 use berth_sdk::{Answer, Call, Endpoint, Method, StatusCode, Transport};
 use berth_wire::access::{KEYS_ADDRESS, KEYS_PORT, KEYS_URL};
 use serde_json::Value;

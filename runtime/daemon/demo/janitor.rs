@@ -15,7 +15,7 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
-use berth_cli::terminal::print_diagnostic;
+use berth_cli::plumbing::terminal::print_diagnostic;
 use berth_wire::maps::CollectMap as _;
 use nix::sys::signal::{SigSet, Signal, kill};
 use nix::unistd::Pid;

@@ -3,7 +3,7 @@
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use berth_cli::terminal::{print_line, shell_line};
+use berth_cli::plumbing::terminal::{print_line, shell_line};
 
 use crate::demo::environment::DemoEnvironment;
 

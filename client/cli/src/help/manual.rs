@@ -13,7 +13,7 @@ use clap_complete::Shell;
 use super::{reference, wrap};
 use crate::args::Cli;
 use crate::complete;
-use crate::terminal;
+use crate::plumbing::terminal;
 
 /// The hidden subcommand that generates the packaging files.
 pub(crate) const MANUAL_SUBCOMMAND: &str = "__manual";

@@ -14,9 +14,9 @@ use tokio::net::{TcpStream, UnixStream};
 use super::engine_client;
 use super::multiplex::{self, ACCEPTANCE, Api, OFFER, OFFER_START, hangup};
 use crate::args::GlobalFlags;
-use crate::exit::{FAILED, Failure, Outcome};
-use crate::remedies;
-use crate::terminal::print_diagnostic;
+use crate::commands::remedies;
+use crate::plumbing::exit::{FAILED, Failure, Outcome};
+use crate::plumbing::terminal::print_diagnostic;
 
 /// Relays standard input and output until the engine closes the connection, or serves a client's streams.
 pub(crate) async fn run(global: &GlobalFlags) -> Outcome {

@@ -21,8 +21,8 @@ use tokio::time::sleep;
 
 use super::OnLoss;
 use super::multiplex::{Api, Client};
-use crate::exit::error_message;
-use crate::terminal::print_diagnostic;
+use crate::plumbing::exit::error_message;
+use crate::plumbing::terminal::print_diagnostic;
 use login::{Login, Settings};
 use process::ControlDirectory;
 pub(crate) use process::{SUBCOMMAND, exec};
@@ -162,7 +162,7 @@ async fn relay(client: Client, (api, response): Request) {
         }
         Err(error) => {
             // The stream's protocol carries only a text. A grant is all that its other end advises.
-            let message = Message::received(&error.to_string(), &[crate::remedies::grant()]);
+            let message = Message::received(&error.to_string(), &[crate::commands::remedies::grant()]);
             drop(response.send(Err(io::Error::new(error.kind(), MessageError(message)))));
         }
     }

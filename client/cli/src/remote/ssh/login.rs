@@ -8,7 +8,7 @@ use tokio::net::UnixStream;
 
 use super::process::{ControlDirectory, Ssh, socket_pair};
 use super::url::SshUrl;
-use crate::exit::COMMAND_NOT_FOUND;
+use crate::plumbing::exit::COMMAND_NOT_FOUND;
 use crate::remote::multiplex::{ACCEPTANCE, OFFER};
 
 /// Settings for interactive logins that would break the stream, occupy ports, or make the user's later sessions end

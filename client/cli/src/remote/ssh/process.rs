@@ -15,8 +15,8 @@ use tokio::net::UnixStream;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::task::JoinHandle;
 
-use crate::exit::{COMMAND_NOT_FOUND, FAILED};
-use crate::terminal::print_diagnostic;
+use crate::plumbing::exit::{COMMAND_NOT_FOUND, FAILED};
+use crate::plumbing::terminal::print_diagnostic;
 
 /// The hidden subcommand that becomes ssh.
 pub(crate) const SUBCOMMAND: &str = "__ssh";

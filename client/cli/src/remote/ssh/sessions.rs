@@ -17,7 +17,7 @@ use tokio::time::{sleep, timeout};
 use super::Request;
 use super::login::{Login, SSH_ERROR, Settings};
 use super::process::{ControlDirectory, Ssh, socket_pair};
-use crate::remedies;
+use crate::commands::remedies;
 use crate::remote::multiplex::{Api, OFFER};
 
 /// sshd allows ten. One keeps the login open, and one may still be closing. Further connections wait.
