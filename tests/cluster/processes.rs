@@ -53,7 +53,7 @@ impl SleepProcess {
         fs::read_to_string(format!("/proc/{}/root{path}", self.pid)).ok()
     }
 
-    /// The PID of the keeper (container shim) that is this process's parent.
+    /// The PID of the keeper that is this process's parent.
     pub(crate) fn keeper_pid(&self) -> Option<i32> {
         let status = fs::read_to_string(format!("/proc/{}/status", self.pid)).ok()?;
         let parent: i32 = status

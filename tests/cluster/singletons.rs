@@ -52,7 +52,7 @@ fn singleton_is_killed_before_another_host_starts_it() {
         container_pid(&local_docker, "usual"),
     );
     expect_berth_why_contains(&hosts, 0, "one", "keeps its image ready");
-    // Freeze the host's daemon, so that only the separate keeper process (container shim) can kill the
+    // Freeze the host's daemon, so that only the separate keeper can kill the
     // singleton container.
     hosts.process(2).signal(Signal::SIGSTOP);
     let second = expect_failover(&hosts, 2, &one);

@@ -1,4 +1,4 @@
-//! The wall clock seen by the engine and the keeper (container shim) jumps by hours and days, and the
+//! The wall clock seen by the engine and the keeper jumps by hours and days, and the
 //! monotonic clocks jump at each engine restart. Timers must still fire on time, with no busy loops.
 
 use std::fs::{File, Permissions};
@@ -26,7 +26,7 @@ const JUMP_INTERVAL: Duration = Duration::from_millis(100);
 /// Timing tolerance: more than any delay on a busy machine, less than any clock jump.
 const TIMER_TOLERANCE: Duration = Duration::from_secs(180);
 
-/// Shifts the clocks seen by an engine and its keeper (container shim).
+/// Shifts the clocks seen by an engine and its keeper.
 struct FakeClocks {
     wall: File,
     scratch: Scratch,
@@ -69,7 +69,7 @@ impl FakeClocks {
     }
 
     /// Wraps the `berth` binary so that it loads the clock-shifting library through `/etc/ld.so.preload` in a
-    /// private mount namespace. Unlike `LD_PRELOAD`, this also affects the keeper (container shim), which
+    /// private mount namespace. Unlike `LD_PRELOAD`, this also affects the keeper, which
     /// inherits no environment.
     fn wrap_berth_binary(&self) -> Berth {
         let dir = self.scratch.path().display();
@@ -377,7 +377,7 @@ fn check_timestamps_follow_wall_clock(clocks: &FakeClocks, bench: &TestBench) {
     clocks.set_wall_clock_offset(0);
 }
 
-/// Checks that the engine and the keeper (container shim) do not spin the CPU after a clock jump in either direction.
+/// Checks that the engine and the keeper do not spin the CPU after a clock jump in either direction.
 fn assert_no_busy_loop(clocks: &FakeClocks, bench: &TestBench) {
     let keeper = crate::kills::keeper_pid(bench, "web");
     let processes = [bench.engine.id(), keeper.as_raw().unsigned_abs()];

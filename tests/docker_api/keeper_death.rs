@@ -1,4 +1,4 @@
-//! `kill -9` of the keeper (the shim process that supervises containers): every kind of container exits,
+//! `kill -9` of the keeper: every kind of container exits,
 //! waiting clients are notified, and nothing leaks.
 
 use std::time::Duration;
@@ -122,7 +122,7 @@ fn killing_keeper_stops_all_containers_without_leaks() {
     bench.finish();
 }
 
-/// Simulates a power failure: neither the engine nor the keeper (container shim) survives to report the
+/// Simulates a power failure: neither the engine nor the keeper survives to report the
 /// container's state.
 #[test]
 fn acknowledged_start_survives_engine_and_keeper_crash() {

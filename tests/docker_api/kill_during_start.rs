@@ -43,7 +43,7 @@ enum StartStep {
     CgroupCreated,
     /// The container's veth is attached to the bridge; ports are published next.
     NetworkCreated,
-    /// The keeper (container shim) has spawned the container process.
+    /// The keeper has spawned the container process.
     ProcessSpawned,
     /// The process has switched to the container's root filesystem.
     RootEntered,

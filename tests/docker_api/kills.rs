@@ -1,4 +1,4 @@
-//! `kill -9` of the engine and the keeper (container shim): acknowledged operations persist, and
+//! `kill -9` of the engine and the keeper: acknowledged operations persist, and
 //! unacknowledged ones are applied fully or not at all.
 #![allow(clippy::print_stdout, reason = "diagnostics belong in the test log")]
 
@@ -387,7 +387,7 @@ fn engine_survives_keeper_kill_and_applies_restart_policies() {
     docker.ok(&["start", "plain"]);
     let second = keeper_pid(&bench, "plain");
     assert_ne!(second, first);
-    // Kill both the engine and the keeper (container shim), so that the restarted engine cannot learn how the
+    // Kill both the engine and the keeper, so that the restarted engine cannot learn how the
     // containers exited.
     bench.engine.kill();
     kill(second, Signal::SIGKILL).unwrap();

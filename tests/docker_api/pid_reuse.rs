@@ -1,5 +1,5 @@
 //! PID reuse: the engine must never touch an unrelated process that has taken the PID of a dead container or
-//! keeper (container shim).
+//! keeper.
 
 use std::fs::Permissions;
 use std::io::{Read as _, Write as _};
@@ -231,7 +231,7 @@ fn process_reusing_dead_container_pid_is_untouched() {
         namespace.wait_for_exit(first);
         let bystander = namespace.spawn_bystander(first);
         assert_exited(&bench, "first", "137", &bystander);
-        // A container exits while the engine is down, and the keeper (container shim) records its exit
+        // A container exits while the engine is down, and the keeper records its exit
         // status. An exec process in another, running container exits too.
         let second = start_container(&bench, "second");
         docker.ok(&["exec", "-d", "beside", "sleep", "2000"]);
@@ -282,7 +282,7 @@ fn process_reusing_dead_keeper_pid_is_untouched() {
         let keeper = namespace.parent_pid(first);
         bench.engine.kill();
         namespace.kill(keeper);
-        // With the keeper (container shim) dead, the exit status of container `first` is lost. Container
+        // With the keeper dead, the exit status of container `first` is lost. Container
         // `second` runs until the restarted engine kills it.
         namespace.kill(first);
         let bystanders = [namespace.spawn_bystander(first), namespace.spawn_bystander(keeper)];

@@ -111,7 +111,7 @@ fn bridge_ports(bench: &TestBench) -> BTreeSet<String> {
     found
 }
 
-/// Returns the engine's PID and those of its children, such as the keeper (container shim).
+/// Returns the engine's PID and those of its children, such as the keeper.
 fn process_and_children(process: u32) -> Vec<u32> {
     let mut found = vec![process];
     for entry in std::fs::read_dir("/proc").unwrap().flatten() {
@@ -257,7 +257,7 @@ fn many_concurrent_containers_leak_nothing() {
     let api = RawApiClient::new(&bench);
     bench.docker.ok(&["network", "create", "many"]);
     // Run one container before recording the baseline for leak checks: the first one starts the keeper
-    // (container shim) and allocates database pages.
+    // and allocates database pages.
     bench.docker.ok(&["run", "--rm", "-p", "127.0.0.1::80", "app", "true"]);
     let before = until("the first container to be gone", TIMEOUT, || {
         let host = HostResources::capture(&bench);

@@ -189,7 +189,7 @@ impl SingleHost {
         all[self.random.usize(..all.len())].clone()
     }
 
-    /// The main PIDs of all running containers, and the PID of the keeper (container shim) that supervises them.
+    /// The main PIDs of all running containers, and the PID of the keeper that supervises them.
     fn container_and_keeper_pids(&self) -> (Vec<Pid>, Pid) {
         let running = self.expected.containers.iter().filter(|(_, port)| port.is_some());
         let processes: Vec<Pid> = running.map(|(name, _)| self.container_pid(name)).collect();
@@ -213,7 +213,7 @@ impl SingleHost {
         wait_for_exit(process);
     }
 
-    /// Kills the keeper (container shim), which terminates all containers.
+    /// Kills the keeper, which terminates all containers.
     pub(crate) fn kill_keeper(&mut self) {
         let (processes, keeper) = self.container_and_keeper_pids();
         kill(keeper, Signal::SIGKILL).unwrap();
@@ -226,7 +226,7 @@ impl SingleHost {
         self.disk.cut_power();
         self.engine.kill();
         for process in std::iter::once(keeper).chain(processes) {
-            // Ignore errors: some container processes already died when their keeper (container shim) was killed.
+            // Ignore errors: some container processes already died when their keeper was killed.
             let _ = kill(process, Signal::SIGKILL);
             wait_for_exit(process);
         }

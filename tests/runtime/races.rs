@@ -24,7 +24,7 @@ fn should_retry_race(start_time: Instant, has_enough_attempts: bool) -> bool {
 }
 
 /// What a ptrace tracer may see of a runtime process that is entering a container: stdio, its status channel
-/// to the keeper (container shim), and the container's own root.
+/// to the keeper, and the container's own root.
 const ALLOWED_PTRACE_FINDINGS: [&str; 8] = [
     "program /memfd:berth-keeper (deleted)\n",
     "directory /tmp\n",
@@ -212,7 +212,7 @@ fn processes_entering_a_container_leak_nothing() {
 const SECRET: &str = "word-that-only-another-container-knows";
 
 /// File descriptors that a tracer may find in a runtime process entering a container: stdio and its status
-/// channel to the keeper (container shim).
+/// channel to the keeper.
 const ALLOWED_FDS: [&str; 4] = ["is /dev/null", "is pipe:", "is socket:", "is /dev/pts/"];
 
 /// Attaches with ptrace to processes entering a container. Returns the number of attaches that succeeded
@@ -325,8 +325,8 @@ fn keeper_ignores_reports_sent_on_a_stolen_fd() {
     if fixture.engine.skip_if_reference_differs("runc has no keeper") {
         return fixture.finish();
     }
-    // Spawn a host process. The container sends its PID in a forged status report, and the keeper (container
-    // shim) must not treat it as a container process.
+    // Spawn a host process. The container sends its PID in a forged status report, and the keeper
+    // must not treat it as a container process.
     let mut victim = Command::new("sleep");
     let quiet = victim.arg("1000").stdout(Stdio::null()).stderr(Stdio::null());
     let mut victim = quiet.spawn().unwrap();
@@ -425,10 +425,10 @@ fn the_runtime_runs_from_a_sealed_copy() {
     let keeper = status.lines().find_map(|line| line.strip_prefix("PPid:\t")).unwrap();
     let program = fs::read_link(format!("/proc/{keeper}/exe")).unwrap();
     assert!(program.to_string_lossy().starts_with("/memfd:"), "{program:?}");
-    // The keeper (container shim) runs from a sealed memfd, so not even root can overwrite its executable.
+    // The keeper runs from a sealed memfd, so not even root can overwrite its executable.
     let opened = fs::File::options().write(true).open(format!("/proc/{keeper}/exe"));
     assert!(opened.is_err(), "the keeper's program can be opened for writing");
-    // The container cannot see the keeper (container shim), which is in another PID namespace.
+    // The container cannot see the keeper, which is in another PID namespace.
     let listing = fixture.docker.ok(&["exec", "box", "ls", "/proc"]);
     let processes = listing.lines().filter(|line| line.parse::<u32>().is_ok()).count();
     assert_eq!(processes, 2, "{listing}");

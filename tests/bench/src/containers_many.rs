@@ -117,7 +117,7 @@ fn total_pss_kib(processes: &[u32]) -> f64 {
     processes.iter().filter_map(pss_of).sum()
 }
 
-/// PIDs of a daemon, its keeper (container shim), and any process with the daemon's directory in its command line.
+/// PIDs of a daemon, its keeper, and any process with the daemon's directory in its command line.
 fn find_daemon_pids(directory: &str, daemon: u32) -> Vec<u32> {
     let mut pids = Vec::new();
     for entry in std::fs::read_dir("/proc").into_iter().flatten().flatten() {

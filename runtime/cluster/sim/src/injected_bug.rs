@@ -31,7 +31,7 @@ pub enum InjectedBug {
     /// Injected bug: the scheduler writes without checking that a host's operator settings (availability and
     /// labels) are unchanged.
     Settings,
-    /// Injected bug: the container shim does not kill containers when their host fails to renew its lease in time.
+    /// Injected bug: the keeper does not kill containers when their host fails to renew its lease in time.
     Keeper,
     /// Injected bug: after losing and reacquiring its lease, a host still trusts its outdated copy of the
     /// cluster state.

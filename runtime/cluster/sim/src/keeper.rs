@@ -1,4 +1,4 @@
-//! Simulates the keeper (container shim), which fences containers that must never run on two hosts: it kills
+//! Simulates the keeper, which fences containers that must never run on two hosts: it kills
 //! each one when its deadline passes, even while the daemon is down.
 
 use std::time::Duration;
@@ -11,7 +11,7 @@ use crate::invariants::{CheckResult, check_invariant};
 use crate::process::LEASE_TTL_SECS;
 use crate::world::{Event, World};
 
-/// How often the keeper (container shim) checks for containers whose fencing deadline has passed.
+/// How often the keeper checks for containers whose fencing deadline has passed.
 const POLL_INTERVAL_MS: u64 = 50;
 
 impl World {

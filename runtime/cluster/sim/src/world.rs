@@ -134,7 +134,7 @@ pub(crate) enum Event {
     Wake(usize, u64, DaemonEvent),
     Arrive(Rc<StoreRequest>, bool),
     Boot(usize),
-    /// Timer event on which the given host's container shim kills containers whose lease-based deadline has passed.
+    /// Timer event on which the given host's keeper kills containers whose lease-based deadline has passed.
     Deadline(usize),
     Load,
     NetworkLoad,

@@ -1,6 +1,6 @@
 //! Runs common commands of the stock docker CLI against an in-process engine on a real host.
 //!
-//! The test has its own `main` because the engine re-executes this binary as the keeper (container shim).
+//! The test has its own `main` because the engine re-executes this binary as the keeper.
 #![allow(
     clippy::print_stdout,
     clippy::print_stderr,

@@ -9,7 +9,7 @@ use berth_wire::message::{Fragment, Message};
 use crate::keeper::START_TIMEOUT;
 use crate::netlink::NetworkError;
 
-/// A failure on the container host or in the keeper (container shim).
+/// A failure on the container host or in the keeper.
 #[derive(Debug, thiserror::Error)]
 pub enum ExecError {
     /// A system call failed.
@@ -23,7 +23,7 @@ pub enum ExecError {
     /// A host networking operation failed.
     #[error(transparent)]
     Network(#[from] NetworkError),
-    /// The run directory, which holds the socket of the keeper (container shim), is accessible to other users.
+    /// The run directory, which holds the socket of the keeper, is accessible to other users.
     #[error("directory {} must be owned by this user and inaccessible to other users", .path.display())]
     RunDirectory {
         /// Path of the run directory.
@@ -47,39 +47,39 @@ pub enum ExecError {
         /// The required propagation type.
         wanted: &'static str,
     },
-    /// Another user's process is listening on the socket of the keeper (container shim).
+    /// Another user's process is listening on the socket of the keeper.
     #[error("the process listening on socket {} belongs to another user", .path.display())]
     ForeignKeeper {
         /// Path of the socket.
         path: PathBuf,
     },
-    /// The running keeper (container shim) is too old to kill containers at their fencing deadline.
+    /// The running keeper is too old to kill containers at their fencing deadline.
     #[error(
         "this host's keeper is from an earlier build and cannot enforce the container's kill deadline: stop \
          berth with all its containers once"
     )]
     KeeperWithoutDeadlines,
-    /// A keeper (container shim) from another release is running and still has containers.
+    /// A keeper from another release is running and still has containers.
     #[error("the running keeper speaks protocol {found}, not {wanted}")]
     KeeperVersion {
-        /// The protocol version of the running keeper (container shim).
+        /// The protocol version of the running keeper.
         found: u32,
         /// This executable's protocol version.
         wanted: u32,
     },
-    /// The connection to the keeper (container shim) was closed or could not be established.
+    /// The connection to the keeper was closed or could not be established.
     #[error("the keeper is gone")]
     KeeperGone,
-    /// Another daemon has connected to the keeper (container shim), replacing this daemon's connection.
+    /// Another daemon has connected to the keeper, replacing this daemon's connection.
     #[error("another daemon has taken over the keeper")]
     Replaced,
-    /// The keeper (container shim) did not respond in time.
+    /// The keeper did not respond in time.
     #[error("the keeper did not respond within {seconds} seconds")]
     Timeout {
         /// The timeout in seconds.
         seconds: u64,
     },
-    /// A response from the keeper (container shim) could not be decoded.
+    /// A response from the keeper could not be decoded.
     #[error("malformed response from the keeper")]
     Malformed,
     /// Another engine runs the cluster network in this network namespace.
@@ -100,7 +100,7 @@ pub enum ExecError {
         /// The container ID.
         id: String,
     },
-    /// The keeper (container shim) has reached its limit of clients attached to containers' stdio.
+    /// The keeper has reached its limit of clients attached to containers' stdio.
     #[error("too many clients are attached")]
     TooManyClients,
     /// A procfs, sysfs or cgroup file could not be parsed.
@@ -212,7 +212,7 @@ pub enum LaunchError {
     /// disk should exceed.
     #[error("the process did not start within {} s", START_TIMEOUT.as_secs())]
     StartTimeout,
-    /// A request to the keeper (container shim) failed.
+    /// A request to the keeper failed.
     #[error(transparent)]
     Keeper(#[from] ExecError),
 }

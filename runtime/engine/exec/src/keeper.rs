@@ -50,13 +50,13 @@ const MAX_REMOVED_CONTAINER_LOGS: usize = 1024;
 /// The name shown by `ps`.
 pub(crate) const PROCESS_NAME: &CStr = c"berth-keeper";
 
-/// Makes the keeper (container shim) the OOM killer's last choice. Has no effect without permission to lower the score.
+/// Makes the keeper the OOM killer's last choice. Has no effect without permission to lower the score.
 pub(crate) const OOM_SCORE_ADJ: &str = "-999";
 
-/// A failing keeper (container shim) exits with its errno or this value, whichever is greater.
+/// A failing keeper exits with its errno or this value, whichever is greater.
 const MIN_FAILURE_EXIT_CODE: i32 = 2;
 
-/// State of the keeper, the shim process that supervises all containers.
+/// State of the keeper, the process that supervises all containers.
 #[derive(Debug)]
 struct Keeper {
     poller: Poller,
@@ -83,10 +83,10 @@ struct Keeper {
     child_stack: sys::ChildStack,
 }
 
-/// Runs the keeper (container shim), which gets its listening socket as stdin. Exits when the daemon requests
+/// Runs the keeper, which gets its listening socket as stdin. Exits when the daemon requests
 /// it, or when the daemon has disconnected and no containers remain.
 pub fn run() -> ! {
-    // Check whether this process is not a keeper (container shim) but a container setup process that
+    // Check whether this process is not a keeper but a container setup process that
     // re-executed the same binary.
     if let Some(original_nofile_limit) = reexec::parse_setup_process_args(std::env::args().skip(2)) {
         reexec::run(original_nofile_limit);
@@ -194,7 +194,7 @@ impl Keeper {
         }
     }
 
-    /// Whether the keeper (container shim) can exit: shutdown is complete, or its daemon has disconnected and
+    /// Whether the keeper can exit: shutdown is complete, or its daemon has disconnected and
     /// no containers remain.
     fn is_done(&self, has_seen_daemon: bool) -> bool {
         if self.shutting_down {

@@ -1,4 +1,4 @@
-//! Finds the keepers (container shims) on this host, even if their socket files were deleted. A keeper runs
+//! Finds the keepers on this host, even if their socket files were deleted. A keeper runs
 //! as long as its engine or any of its containers does, so this also reveals the other engines.
 
 use std::fs;
@@ -13,31 +13,31 @@ use rustix::process::{Pid, PidfdFlags, PidfdGetfdFlags, pidfd_getfd, pidfd_open}
 use crate::keeper;
 use crate::sys;
 
-/// File name of the Unix socket on which the keeper (container shim) listens.
+/// File name of the Unix socket on which the keeper listens.
 pub(crate) const SOCKET_NAME: &str = "keeper.sock";
 
-/// Name of the cgroup for the keeper (container shim), below the engine's cgroup. It cannot collide with a
+/// Name of the cgroup for the keeper, below the engine's cgroup. It cannot collide with a
 /// container ID.
 pub(crate) const KEEPER_CGROUP: &str = "keeper";
 
 /// The suffix that procfs appends to the path of an unlinked file.
 const DELETED_SUFFIX: &str = " (deleted)";
 
-/// The `CAP_SYS_ADMIN` bit, which a process must have to be accepted as a keeper (container shim). A
+/// The `CAP_SYS_ADMIN` bit, which a process must have to be accepted as a keeper. A
 /// container with it in the host's PID namespace could impersonate a keeper, but is already privileged enough
 /// to kill the engine.
 const CAP_SYS_ADMIN: u64 = 1 << 21;
 
-/// A running keeper (container shim) found on this host.
+/// A running keeper found on this host.
 #[derive(Debug)]
 pub struct RunningKeeper {
     pid: u32,
-    /// The socket file on which this keeper (container shim) listens; it may have been unlinked.
+    /// The socket file on which this keeper listens; it may have been unlinked.
     socket: OwnedFd,
     directory: PathBuf,
 }
 
-/// Scans `/proc` for keepers (container shims), skipping processes that cannot be inspected.
+/// Scans `/proc` for keepers, skipping processes that cannot be inspected.
 #[must_use]
 pub fn running_keepers() -> Vec<RunningKeeper> {
     let processes = fs::read_dir("/proc").into_iter().flatten().flatten();
@@ -50,7 +50,7 @@ pub fn running_keepers() -> Vec<RunningKeeper> {
 }
 
 impl RunningKeeper {
-    /// Returns the keeper (container shim) with this PID, or `None` if the process is not one. Safe against
+    /// Returns the keeper with this PID, or `None` if the process is not one. Safe against
     /// PID reuse: `pidfd_getfd` fails if the original process has exited.
     fn inspect(pid: u32) -> Option<Self> {
         let number = Pid::from_raw(pid.cast_signed())?;
@@ -74,26 +74,26 @@ impl RunningKeeper {
         })
     }
 
-    /// The PID of this keeper (container shim).
+    /// The PID of this keeper.
     #[must_use]
     pub fn pid(&self) -> u32 {
         self.pid
     }
 
-    /// Whether this keeper (container shim) is still running.
+    /// Whether this keeper is still running.
     #[must_use]
     pub fn is_alive(&self) -> bool {
         // A zombie has no `exe` link.
         fs::read_link(format!("/proc/{}/exe", self.pid)).is_ok()
     }
 
-    /// The directory in which this keeper (container shim) has its socket, even if the socket was deleted.
+    /// The directory in which this keeper has its socket, even if the socket was deleted.
     #[must_use]
     pub fn directory(&self) -> &Path {
         &self.directory
     }
 
-    /// Resolves a path as this keeper (container shim) sees it, through `/proc/PID/root`, since it may be in
+    /// Resolves a path as this keeper sees it, through `/proc/PID/root`, since it may be in
     /// another mount namespace.
     #[must_use]
     pub fn path_in_root(&self, path: &Path) -> PathBuf {
@@ -101,20 +101,20 @@ impl RunningKeeper {
         root.join(path.strip_prefix("/").unwrap_or(path))
     }
 
-    /// Whether this keeper (container shim) is in our network namespace. If so, its engine's bridges are too.
+    /// Whether this keeper is in our network namespace. If so, its engine's bridges are too.
     #[must_use]
     pub fn shares_network(&self) -> bool {
         shares_namespace(&PathBuf::from(format!("/proc/{}", self.pid)), "net")
     }
 
-    /// The cgroup of the engine that owns this keeper (container shim), relative to the cgroup mount. `None`
+    /// The cgroup of the engine that owns this keeper, relative to the cgroup mount. `None`
     /// if the keeper has no dedicated cgroup.
     #[must_use]
     pub fn cgroup_parent(&self) -> Option<String> {
         parse_cgroup_parent(&fs::read_to_string(format!("/proc/{}/cgroup", self.pid)).ok()?)
     }
 
-    /// Whether this keeper (container shim) listens on a socket that was deleted from `directory`. Also
+    /// Whether this keeper listens on a socket that was deleted from `directory`. Also
     /// compares device numbers, because in another mount namespace the same path may be on another file
     /// system.
     #[must_use]
@@ -125,7 +125,7 @@ impl RunningKeeper {
         self.directory == directory && socket.st_nlink == 0 && socket.st_dev == metadata.dev()
     }
 
-    /// A `/proc/self/fd` address for the socket of this keeper (container shim), which works even if the
+    /// A `/proc/self/fd` address for the socket of this keeper, which works even if the
     /// socket file was deleted.
     pub(crate) fn address(&self) -> Result<SocketAddrUnix, Errno> {
         SocketAddrUnix::new(proc_fd_path(&self.socket))
@@ -159,14 +159,14 @@ fn open_socket_fds(process: &Path) -> impl Iterator<Item = RawFd> {
     sockets.filter_map(|entry| entry.file_name().to_str()?.parse().ok())
 }
 
-/// Returns the parent directory if `socket`, a path as procfs shows it, names the socket of a keeper (container shim).
+/// Returns the parent directory if `socket`, a path as procfs shows it, names the socket of a keeper.
 fn socket_directory(socket: &Path) -> Option<PathBuf> {
     let name = socket.file_name()?.to_str()?;
     (name.strip_suffix(DELETED_SUFFIX).unwrap_or(name) == SOCKET_NAME).then_some(())?;
     socket.parent().map(Path::to_owned)
 }
 
-/// Extracts the engine's cgroup from the `/proc/PID/cgroup` of a keeper (container shim), whose cgroup is a
+/// Extracts the engine's cgroup from the `/proc/PID/cgroup` of a keeper, whose cgroup is a
 /// child of it.
 fn parse_cgroup_parent(list: &str) -> Option<String> {
     let groups = list.lines().filter_map(|line| line.splitn(3, ':').nth(2));

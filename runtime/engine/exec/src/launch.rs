@@ -1,5 +1,5 @@
 //! The daemon's side of a container start: runs the launch plan's host setup steps, sends the remaining steps
-//! to the keeper (container shim), and receives exit events.
+//! to the keeper, and receives exit events.
 //!
 //! ```text
 //!   engine ── host steps ──► bridge, nftables, cgroups, ports     (undone here if anything fails)
@@ -64,7 +64,7 @@ use keeper_process::KeeperProcess;
 use network_repair::Bridges;
 pub use network_repair::NetworkRepairState;
 
-/// Capacity of the queue of exit events to the engine. When it is full, the keeper (container shim) buffers
+/// Capacity of the queue of exit events to the engine. When it is full, the keeper buffers
 /// further events.
 const EVENT_QUEUE_CAPACITY: usize = 1024;
 
@@ -76,10 +76,10 @@ const LIVENESS_PROBE_SIGNAL: i32 = 0;
 /// The paths and host resource names that an engine uses.
 #[derive(Debug, Clone)]
 pub struct HostConfig {
-    /// Directory for the socket of the keeper (container shim). It must be owned by this user and
+    /// Directory for the socket of the keeper. It must be owned by this user and
     /// inaccessible to others.
     pub run_dir: PathBuf,
-    /// The executable of the keeper (container shim). When run as `EXECUTABLE __keeper` it must call
+    /// The executable of the keeper. When run as `EXECUTABLE __keeper` it must call
     /// [`crate::keeper::run`].
     pub executable: PathBuf,
     /// The default bridge for containers.
@@ -94,10 +94,10 @@ pub struct HostConfig {
     pub cluster: nft::ClusterRules,
 }
 
-/// A container event from the keeper (container shim).
+/// A container event from the keeper.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum KeeperEvent {
-    /// The container has exited and its log is complete. The keeper (container shim) retains the exit status
+    /// The container has exited and its log is complete. The keeper retains the exit status
     /// until [`Launcher::forget_container`].
     Exited {
         /// The container ID.
@@ -163,7 +163,7 @@ pub struct AttachStreams {
 pub struct AttachedSocket {
     /// The Unix stream socket that carries the process's stdio.
     pub socket: OwnedFd,
-    /// Whether a slow reader blocks the process's output. False with an older keeper (container shim), which
+    /// Whether a slow reader blocks the process's output. False with an older keeper, which
     /// instead disconnects a reader after 10 seconds without progress.
     pub has_backpressure: bool,
 }
@@ -195,7 +195,7 @@ pub struct Launcher {
     services: Mutex<BTreeMap<String, Vec<ServiceSocket>>>,
     /// Addresses recently released by exited containers.
     released_addresses: ReleasedAddresses,
-    /// Whether the keeper (container shim) is from an earlier release, which disconnects slow attached
+    /// Whether the keeper is from an earlier release, which disconnects slow attached
     /// clients instead of waiting for them.
     keeper_lacks_backpressure: AtomicBool,
 }
@@ -206,7 +206,7 @@ pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl Launcher {
-    /// Prepares the host and connects to the keeper (container shim), starting one if needed. `lost` is a
+    /// Prepares the host and connects to the keeper, starting one if needed. `lost` is a
     /// running keeper whose socket file was deleted. `on_report` receives the keeper's events one at a time
     /// on a dedicated thread.
     ///
@@ -287,14 +287,14 @@ impl Launcher {
         Ok((launcher, containers.into_iter().map(to_adopted_container).collect()))
     }
 
-    /// Whether a new keeper (container shim) had to be started because none was running. The exit statuses of
+    /// Whether a new keeper had to be started because none was running. The exit statuses of
     /// any earlier containers are then unknown.
     #[must_use]
     pub fn has_new_keeper(&self) -> bool {
         lock(&self.keeper).is_new()
     }
 
-    /// Returns the connection to the keeper (container shim), starting a new keeper if the last one has exited.
+    /// Returns the connection to the keeper, starting a new keeper if the last one has exited.
     fn connection(&self) -> Result<Arc<Connection>, ExecError> {
         let mut connection = lock(&self.connection);
         if connection.is_lost() {
@@ -333,7 +333,7 @@ impl Launcher {
     /// [`crate::keeper::time_since_boot`] clock, even if the daemon dies.
     ///
     /// # Errors
-    /// As [`Launcher::start`], or if the deadline has passed or the keeper (container shim) is too old to
+    /// As [`Launcher::start`], or if the deadline has passed or the keeper is too old to
     /// support deadlines.
     pub fn start_with_deadline(
         &self,
@@ -432,7 +432,7 @@ impl Launcher {
         }
     }
 
-    /// Sends the launch plan to the keeper (container shim), which starts the process. Afterwards only the
+    /// Sends the launch plan to the keeper, which starts the process. Afterwards only the
     /// container holds its network and user namespaces open. A user namespace is sent only together with a
     /// network namespace.
     fn send_to_keeper(
@@ -493,7 +493,7 @@ impl Launcher {
     /// Extends or clears the kill deadline set by [`Launcher::start_with_deadline`]. An earlier deadline has no effect.
     ///
     /// # Errors
-    /// When the keeper (container shim) cannot be reached.
+    /// When the keeper cannot be reached.
     pub fn extend_deadline(&self, id: &str, deadline: Option<Duration>) -> Result<(), ExecError> {
         let id = check_id_length(id)?;
         let connection = self.connection()?;
@@ -522,9 +522,9 @@ impl Launcher {
     /// Disconnects the clients attached to a container that is being removed.
     ///
     /// # Errors
-    /// When the keeper (container shim) cannot be reached.
+    /// When the keeper cannot be reached.
     pub fn disconnect_clients(&self, id: &str, has_run: bool) -> Result<(), ExecError> {
-        // Leave the clients connected if the keeper (container shim) is an older release, which would discard
+        // Leave the clients connected if the keeper is an older release, which would discard
         // the output that they have not read yet.
         if has_run && self.keeper_lacks_backpressure.load(Ordering::Relaxed) {
             return Ok(());
@@ -532,11 +532,11 @@ impl Launcher {
         self.forget_container(id)
     }
 
-    /// Discards a container's exit record. If the keeper (container shim) does not know the container,
+    /// Discards a container's exit record. If the keeper does not know the container,
     /// disconnects the clients waiting for it.
     ///
     /// # Errors
-    /// When the keeper (container shim) cannot be reached.
+    /// When the keeper cannot be reached.
     pub fn forget_container(&self, id: &str) -> Result<(), ExecError> {
         let (response, _) = self.send_keeper_request(
             KeeperCommand::Forget {
@@ -573,7 +573,7 @@ impl Launcher {
     /// Attaches to a process's standard streams. If the process has not started yet, the attachment waits for it.
     ///
     /// # Errors
-    /// [`ExecError::TooManyClients`] if the keeper (container shim) has reached its limit of attached clients.
+    /// [`ExecError::TooManyClients`] if the keeper has reached its limit of attached clients.
     pub fn attach(&self, id: &str, attach: AttachStreams) -> Result<AttachedSocket, ExecError> {
         let AttachStreams {
             stdin,
@@ -639,7 +639,7 @@ impl Launcher {
         disconnected
     }
 
-    /// Disconnects from the keeper (container shim). With `keep`, containers keep running and the next
+    /// Disconnects from the keeper. With `keep`, containers keep running and the next
     /// launcher for this run directory adopts them. Otherwise they are killed and the keeper exits.
     ///
     /// # Errors
@@ -662,7 +662,7 @@ impl Launcher {
         crate::https::has_socket(&self.config.run_dir)
     }
 
-    /// Undoes [`Launcher::open`]: stops the keeper (container shim) and the HTTPS proxy, and removes the bridge,
+    /// Undoes [`Launcher::open`]: stops the keeper and the HTTPS proxy, and removes the bridge,
     /// nftables tables and cgroups.
     ///
     /// # Errors
@@ -738,7 +738,7 @@ fn expect_done(response: &Response) -> Result<(), ExecError> {
     }
 }
 
-/// Rejects container IDs that are too long for messages to the keeper (container shim).
+/// Rejects container IDs that are too long for messages to the keeper.
 fn check_id_length(id: &str) -> Result<String, ExecError> {
     if id.len() > MAX_ID_BYTES {
         return Err(ExecError::NotRunning { id: id.to_owned() });

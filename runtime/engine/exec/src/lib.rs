@@ -1,4 +1,4 @@
-//! Executes container launch plans: the keeper (container shim), the container setup process, netlink,
+//! Executes container launch plans: the keeper, the container setup process, netlink,
 //! nftables and cgroups.
 
 #![deny(unsafe_code)]
@@ -37,13 +37,13 @@ mod rollback;
 mod service_sockets;
 pub mod tunnel;
 
-// IPC between the daemon and the keeper (container shim).
+// IPC between the daemon and the keeper.
 mod channel;
 mod memfd;
 mod protocol;
 mod sealed_program;
 
-// The keeper (container shim) and the code that sets up a container's first process.
+// The keeper and the code that sets up a container's first process.
 mod in_root;
 pub mod init;
 pub mod keeper;

@@ -17,7 +17,7 @@ const RLIMIT_NPROC: u32 = 6;
 /// Container setup actions that must wait until the process has forked into the container's PID namespace.
 #[derive(Debug, Default)]
 pub(crate) struct PidNamespaceFork {
-    /// Pipe that notifies the forked child once its PID has been reported to the keeper (container shim).
+    /// Pipe that notifies the forked child once its PID has been reported to the keeper.
     ready_pipe: Option<(OwnedFd, OwnedFd)>,
     /// Make stdin the child's controlling terminal.
     terminal: bool,
@@ -57,7 +57,7 @@ impl PidNamespaceFork {
         match sys::fork_sibling(namespaces)? {
             Forked::Caller(pid) => {
                 let entered = encode_forked_pid(pid.as_raw_nonzero().get());
-                // Report the child's PID to the keeper (container shim) before letting the child continue, so
+                // Report the child's PID to the keeper before letting the child continue, so
                 // that it never runs unsupervised.
                 if rustix::io::write(sys::borrow_static_fd(SETUP_STATUS_FD), &entered).is_ok() {
                     let _ = rustix::io::write(&writer, &SETUP_READY_MESSAGE);

@@ -1,4 +1,4 @@
-//! Messages between the daemon and the keeper (container shim), and from a container setup process to the
+//! Messages between the daemon and the keeper, and from a container setup process to the
 //! keeper. Encoding and decoding only, no I/O.
 
 use std::time::Duration;
@@ -6,10 +6,10 @@ use std::time::Duration;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-/// The protocol version. The daemon reports an error if the keeper (container shim) has a different one.
+/// The protocol version. The daemon reports an error if the keeper has a different one.
 pub(crate) const VERSION: u32 = 2;
 
-/// Maximum size of a message between the daemon and the keeper (container shim); larger ones are truncated by
+/// Maximum size of a message between the daemon and the keeper; larger ones are truncated by
 /// the kernel and rejected. Launch plans can be larger, so they are passed as memfds.
 pub(crate) const MAX_MESSAGE_BYTES: usize = 16 * 1024;
 
@@ -19,7 +19,7 @@ pub(crate) const MAX_ID_BYTES: usize = 128;
 /// Maximum length of a failure's reason text, to keep every message within [`MAX_MESSAGE_BYTES`].
 const MAX_REASON_BYTES: usize = 1024;
 
-/// A request from the daemon to the keeper (container shim).
+/// A request from the daemon to the keeper.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Request {
     /// The request ID, echoed in the response.
@@ -27,10 +27,10 @@ pub(crate) struct Request {
     pub(crate) ask: KeeperCommand,
 }
 
-/// An operation that the daemon requests from the keeper (container shim).
+/// An operation that the daemon requests from the keeper.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum KeeperCommand {
-    /// The handshake request. The keeper (container shim) sends a [`Message::Known`] for each of its
+    /// The handshake request. The keeper sends a [`Message::Known`] for each of its
     /// containers, then the response.
     Hello {
         version: u32,
@@ -116,7 +116,7 @@ pub(crate) enum HeldKind {
     Namespace,
 }
 
-/// A message from the keeper (container shim) to the daemon.
+/// A message from the keeper to the daemon.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Message {
     /// The response to a request. Serialised as `Answer`, its name in protocol version 2.
@@ -126,11 +126,11 @@ pub(crate) enum Message {
         answer: Response,
     },
     Known(ContainerRecord),
-    /// Sent in the handshake if the keeper (container shim) supports kill deadlines:
+    /// Sent in the handshake if the keeper supports kill deadlines:
     /// [`KeeperCommand::StartUntil`] and [`KeeperCommand::Postpone`]. Older keepers disconnect on receiving
     /// those commands.
     KeepsDeadlines,
-    /// Sent in the handshake if the keeper (container shim) supports [`KeeperCommand::StartGated`], which
+    /// Sent in the handshake if the keeper supports [`KeeperCommand::StartGated`], which
     /// starts container setup before the network is ready.
     KnowsGates,
     /// Sent in the handshake if the keeper supports [`KeeperCommand::Hold`] and [`KeeperCommand::Claim`].
@@ -147,8 +147,8 @@ pub(crate) enum Message {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Response {
     Done,
-    /// The client is attached; if it reads slowly, the process's output blocks. An older keeper (container
-    /// shim) on protocol version 2 sends [`Response::Done`] instead, and disconnects a client that reads
+    /// The client is attached; if it reads slowly, the process's output blocks. An older keeper
+    /// on protocol version 2 sends [`Response::Done`] instead, and disconnects a client that reads
     /// nothing for 10 seconds.
     Attached,
     /// The keeper's protocol version.
@@ -197,7 +197,7 @@ pub(crate) enum StartFailure {
     Step { step: usize, errno: i32 },
     /// The container whose namespaces the new process must join is not running.
     NotRunning { id: String },
-    /// A step that runs in the keeper (container shim) itself failed, such as opening the log.
+    /// A step that runs in the keeper itself failed, such as opening the log.
     Keeper { doing: KeeperStep, errno: i32 },
     /// The process died before it could exec the command.
     Died {
@@ -208,7 +208,7 @@ pub(crate) enum StartFailure {
     },
 }
 
-/// A container start step that runs in the keeper (container shim) itself rather than in the forked setup process.
+/// A container start step that runs in the keeper itself rather than in the forked setup process.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum KeeperStep {
     Plan,

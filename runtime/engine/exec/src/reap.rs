@@ -25,7 +25,7 @@ pub(crate) fn reap(pidfd: impl AsFd) -> Option<ProcessExitStatus> {
     let options = WaitIdOptions::EXITED | WaitIdOptions::NOHANG;
     let ended = match waitid(WaitId::PidFd(pidfd.as_fd()), options) {
         Ok(ended) => ended?,
-        // Only the keeper (container shim) waits for this process, so an error means that it was already reaped.
+        // Only the keeper waits for this process, so an error means that it was already reaped.
         Err(_) => return None,
     };
     let signal = ended.terminating_signal();

@@ -1,5 +1,5 @@
 //! Re-executes the container setup process to give it a clean address space. That process is forked from the
-//! keeper (container shim), whose memory holds other containers' data. So if a container could ptrace it, it
+//! keeper, whose memory holds other containers' data. So if a container could ptrace it, it
 //! first execs again, keeping only its own launch plan.
 
 use std::ffi::CString;
@@ -18,7 +18,7 @@ use crate::sys::{self, CStringArray};
 /// The argument after `__keeper` that makes the binary run as a container setup process.
 const SETUP_PROCESS_ARG: &str = "__stage";
 
-/// Path of the running executable. In the keeper (container shim), this is a sealed memfd copy of the binary.
+/// Path of the running executable. In the keeper, this is a sealed memfd copy of the binary.
 const SELF_EXE: &std::ffi::CStr = c"/proc/self/exe";
 
 /// Descriptor number at which the re-executed process finds its launch plan. The plan's other descriptors follow it.
@@ -98,7 +98,7 @@ impl Reexec {
             sys::dup_to(fd.as_fd(), number)?;
             clear_cloexec(number)?;
         }
-        // Mark all higher descriptors close-on-exec, including those inherited from the keeper (container shim).
+        // Mark all higher descriptors close-on-exec, including those inherited from the keeper.
         sys::close_on_exec_from(self.first_unused_fd().cast_unsigned())
     }
 
@@ -114,7 +114,7 @@ fn clear_cloexec(number: RawFd) -> Result<(), Errno> {
 }
 
 fn report_reexec_failure(errno: Errno) {
-    // Ignore errors: the write fails only if the keeper (container shim) has stopped reading.
+    // Ignore errors: the write fails only if the keeper has stopped reading.
     let _ = rustix::io::write(
         sys::borrow_static_fd(SETUP_STATUS_FD),
         &encode_step_failure(INIT_FAILURE_STEP_INDEX, errno.raw_os_error()),

@@ -283,8 +283,8 @@ fn is_device(file: impl AsFd, wanted: (u32, u32)) -> Result<bool, Errno> {
     Ok(FileType::from_raw_mode(found.st_mode) == FileType::CharacterDevice && device == wanted)
 }
 
-/// Creates a PTY in the container's devpts, makes it the standard streams, and sends the master to the keeper
-/// (container shim). If `rows` or `columns` is 0, the size is not set. The slave is also mounted on `console`.
+/// Creates a PTY in the container's devpts, makes it the standard streams, and sends the master to the keeper.
+/// If `rows` or `columns` is 0, the size is not set. The slave is also mounted on `console`.
 fn set_up_terminal(
     rows: u16,
     columns: u16,

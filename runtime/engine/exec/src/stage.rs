@@ -1,5 +1,5 @@
 //! The container setup process (the "stage"): runs the setup steps between `clone` and exec. Nothing here
-//! allocates, locks or logs; a failure is sent to the keeper (container shim) as a fixed-size message.
+//! allocates, locks or logs; a failure is sent to the keeper as a fixed-size message.
 
 use std::ffi::CStr;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, IntoRawFd, OwnedFd, RawFd};
@@ -20,8 +20,8 @@ use crate::reexec::Reexec;
 use crate::run_step::{create_mount, run_step};
 use crate::sys::{self, Namespaces};
 
-/// Descriptor of the socket on which the container setup process reports its status. The keeper (container
-/// shim) reserves this number.
+/// Descriptor of the socket on which the container setup process reports its status. The keeper
+/// reserves this number.
 pub(crate) const SETUP_STATUS_FD: RawFd = 3;
 
 /// The lowest descriptor number not reserved for stdio or the status report socket.
@@ -58,10 +58,10 @@ pub(crate) struct SetupInputs {
     pub(crate) stdout: Option<OwnedFd>,
     pub(crate) stderr: Option<OwnedFd>,
     pub(crate) report: OwnedFd,
-    /// The `RLIMIT_NOFILE` for the container: the limits that the keeper (container shim) had before it raised its own.
+    /// The `RLIMIT_NOFILE` for the container: the limits that the keeper had before it raised its own.
     pub(crate) original_nofile_limit: (u64, u64),
     /// If set, the container setup process re-executes itself to discard the memory it inherited from the
-    /// keeper (container shim).
+    /// keeper.
     pub(crate) reexec: Option<Reexec>,
 }
 
@@ -109,7 +109,7 @@ pub(crate) fn run(launch: &SetupInputs) {
         Ok(()) => run_steps(&launch.prepared),
     };
     let fault = encode_step_failure(step, errno.raw_os_error());
-    // Ignore errors: the write fails only if the keeper (container shim) has stopped reading.
+    // Ignore errors: the write fails only if the keeper has stopped reading.
     let _ = rustix::io::write(sys::borrow_static_fd(SETUP_STATUS_FD), &fault);
 }
 
@@ -139,7 +139,7 @@ pub(crate) fn install_streams(launch: &SetupInputs) -> Result<(), Errno> {
     sys::dup_to(launch.report.as_fd(), SETUP_STATUS_FD)
 }
 
-/// Fails if the parent keeper (container shim) has died. This catches a death before the parent-death signal was set.
+/// Fails if the parent keeper has died. This catches a death before the parent-death signal was set.
 fn check_keeper_alive() -> Result<(), Errno> {
     let report = sys::borrow_static_fd(SETUP_STATUS_FD);
     let mut waiting = [PollFd::new(&report, PollFlags::empty())];
@@ -152,7 +152,7 @@ fn check_keeper_alive() -> Result<(), Errno> {
     }
 }
 
-/// Resets `oom_score_adj`, so that the container does not inherit the OOM protection of the keeper (container shim).
+/// Resets `oom_score_adj`, so that the container does not inherit the OOM protection of the keeper.
 fn reset_oom_score() -> Result<(), Errno> {
     let flags = OFlags::WRONLY | OFlags::CLOEXEC;
     let file = rustix::fs::open(c"/proc/self/oom_score_adj", flags, Mode::empty())?;
@@ -316,7 +316,7 @@ impl ContainerSetup<'_> {
     pub(crate) fn fork_into_pid_namespace(&mut self) -> Result<(), Errno> {
         let pid_fork = self.pid_fork.take().ok_or(Errno::INVAL)?;
         pid_fork.fork(Namespaces::NONE)?;
-        // If the keeper (container shim) has died, this write kills the current process with `SIGPIPE`.
+        // If the keeper has died, this write kills the current process with `SIGPIPE`.
         rustix::io::write(sys::borrow_static_fd(SETUP_STATUS_FD), &SETUP_READY_MESSAGE).map(drop)
     }
 
@@ -342,7 +342,7 @@ impl ContainerSetup<'_> {
     }
 
     /// Closes all descriptors inherited from the host, and clears the parent-death signal so that the
-    /// container can outlive the keeper (container shim). If a fork into the PID namespace is pending, that
+    /// container can outlive the keeper. If a fork into the PID namespace is pending, that
     /// fork clears the signal instead.
     fn detach_from_host(&mut self) -> Result<(), Errno> {
         self.host_fds_closed = true;

@@ -16,7 +16,7 @@ pub use endpoint::{ClusterRoute, Endpoint, Ipv6Endpoint, ServicePort};
 /// The [`Plan`] format version shared by this crate and the executor.
 pub const PLAN_VERSION: u32 = 1;
 
-/// All steps needed to start a container. The plan is passed to the container's shim process, and is
+/// All steps needed to start a container. The plan is passed to the keeper, and is
 /// persisted with the container so that its changes to the host can be undone later.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Plan {
@@ -292,7 +292,7 @@ pub enum StageStep {
     ReadonlyRoot,
     /// Opens the container's `/dev/null` as standard input.
     NullInput,
-    /// Allocates a PTY as the process's stdio and controlling terminal. The keeper (container shim) receives
+    /// Allocates a PTY as the process's stdio and controlling terminal. The keeper receives
     /// the master side.
     Terminal {
         /// The initial terminal size.

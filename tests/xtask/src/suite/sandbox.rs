@@ -27,7 +27,7 @@ pub(super) const TMPFS_DIR: &str = "/run/lock";
 const LOOPBACK_SETUP: &str = "link set lo up\naddress add 127.0.0.2/8 dev lo\n";
 
 /// Copies the binary into a sealed memfd that all tests share. Otherwise each engine would create its own
-/// copy to run its keeper (container shim) from.
+/// copy to run its keeper from.
 pub(super) fn copy_to_sealed_memfd(program: &Path) -> anyhow::Result<File> {
     let mut copy = File::from(memfd_create(
         "berth-keeper",

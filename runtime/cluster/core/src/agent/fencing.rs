@@ -1,5 +1,5 @@
 //! Fencing for containers that must never run on two hosts: each is killed at a deadline unless this host
-//! renews its lease. [`LeaseClock`] derives the deadlines from lease writes, and the keeper (container shim)
+//! renews its lease. [`LeaseClock`] derives the deadlines from lease writes, and the keeper
 //! enforces them.
 
 use std::collections::BTreeMap;
@@ -28,7 +28,7 @@ pub(crate) struct Fencing {
     deadlines: watch::Sender<KillDeadlines>,
 }
 
-/// Reads `CLOCK_BOOTTIME`, the clock against which the keeper (container shim) checks fencing deadlines.
+/// Reads `CLOCK_BOOTTIME`, the clock against which the keeper checks fencing deadlines.
 fn time_since_boot() -> Duration {
     Duration::try_from(clock_gettime(ClockId::Boottime)).unwrap_or_default()
 }

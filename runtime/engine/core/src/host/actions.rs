@@ -328,7 +328,7 @@ impl Actions {
         Ok(AttachedStdio::new(attached.await??)?)
     }
 
-    /// Tells the keeper (container shim) to discard a process's exit status, now or when it exits.
+    /// Tells the keeper to discard a process's exit status, now or when it exits.
     pub(crate) fn discard_exit_status(&self, id: &str) {
         let shared = Arc::clone(&self.shared);
         let id = id.to_owned();
@@ -347,7 +347,7 @@ impl Actions {
         Ok(resized.await??)
     }
 
-    /// Checks that the keeper (container shim) still has the container's process. Call it after a lookup by
+    /// Checks that the keeper still has the container's process. Call it after a lookup by
     /// PID to rule out PID reuse, since the exit event may not have arrived yet.
     pub(crate) fn check_running(&self, id: &str) -> Result<(), ExecError> {
         self.shared.launcher.signal(id, EXISTENCE_CHECK_SIGNAL)
@@ -398,7 +398,7 @@ impl Actions {
     }
 }
 
-/// Converts an exit status reported by the keeper (container shim) to the stored form.
+/// Converts an exit status reported by the keeper to the stored form.
 pub(crate) fn convert_exit_status(exit: &ContainerExit) -> ProcessExit {
     ProcessExit {
         code: i64::from(exit.code),

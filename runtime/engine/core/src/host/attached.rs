@@ -1,6 +1,6 @@
-//! A container process's live stdio streams, provided by the keeper (container shim).
+//! A container process's live stdio streams, provided by the keeper.
 //!
-//! A slow reader normally blocks the process. Older shim versions instead disconnect a reader that stalls for
+//! A slow reader normally blocks the process. Older keepers instead disconnect a reader that stalls for
 //! ten seconds, so this module buffers their output.
 
 use std::io;
@@ -13,11 +13,11 @@ use tokio::io::AsyncReadExt;
 use tokio::net::UnixStream;
 use tokio::net::unix::{OwnedReadHalf, OwnedWriteHalf};
 
-/// Read buffer size: the largest output frame that the keeper (container shim) writes.
+/// Read buffer size: the largest output frame that the keeper writes.
 const READ_BUFFER_BYTES: usize = 64 * 1024 + 8;
 
 /// How often output is read into memory while the client is slow. Must be under ten seconds, after which
-/// older versions of the keeper (container shim) disconnect.
+/// older versions of the keeper disconnect.
 const DRAIN_INTERVAL: Duration = Duration::from_secs(3);
 
 /// Maximum bytes of container output read into memory at a time while the client is slow. Equals one full
@@ -39,11 +39,11 @@ pub struct AttachedStdio {
 #[derive(Debug)]
 pub struct AttachedOutput {
     stream: OwnedReadHalf,
-    /// How often to read the socket into memory while the client is slow; `None` if the keeper (container
-    /// shim) blocks the process instead.
+    /// How often to read the socket into memory while the client is slow; `None` if the keeper
+    /// blocks the process instead.
     drain_interval: Option<Duration>,
     buffered: BytesMut,
-    /// The buffer limit was reached and reading stopped, so the keeper (container shim) may have disconnected
+    /// The buffer limit was reached and reading stopped, so the keeper may have disconnected
     /// and dropped output.
     is_full: bool,
 }
@@ -96,8 +96,8 @@ impl AttachedOutput {
         }
     }
 
-    /// Awaits `delivery` without a timeout. Meanwhile buffers the process's output if the keeper (container
-    /// shim) is an older version that disconnects stalled readers.
+    /// Awaits `delivery` without a timeout. Meanwhile buffers the process's output if the keeper
+    /// is an older version that disconnects stalled readers.
     pub async fn buffer_while<T>(&mut self, delivery: impl Future<Output = T>) -> T {
         let Some(drain_interval) = self.drain_interval else {
             return delivery.await;

@@ -21,12 +21,12 @@ const OWNER_DATA_DIR_FILE: &str = "owner";
 /// File that lists this engine's host resources, for other engines to check.
 const RESOURCES_FILE: &str = "engine.json";
 
-/// How long a keeper (container shim) with no containers may take to exit after its engine has stopped.
+/// How long a keeper with no containers may take to exit after its engine has stopped.
 const KEEPER_EXIT_TIMEOUT: Duration = Duration::from_millis(500);
 
 const KEEPER_EXIT_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// The runtime directory of the keeper (container shim) that serves this data directory. It differs from
+/// The runtime directory of the keeper that serves this data directory. It differs from
 /// `requested` if the previous engine used another run directory.
 pub(crate) fn keeper_dir(requested: PathBuf, data_dir: &Path, keepers: &[RunningKeeper]) -> PathBuf {
     if keepers.iter().any(|keeper| keeper.directory() == requested) {
@@ -90,7 +90,7 @@ pub(crate) fn check_resource_conflicts(
     Ok(())
 }
 
-/// Waits briefly for a keeper (container shim) to exit, which it does if its engine has stopped and it has no
+/// Waits briefly for a keeper to exit, which it does if its engine has stopped and it has no
 /// containers. Returns whether it exited.
 fn wait_for_keeper_exit(keeper: &RunningKeeper) -> bool {
     let deadline = Instant::now() + KEEPER_EXIT_TIMEOUT;
@@ -129,13 +129,13 @@ pub(crate) struct EngineDirectoryLocks {
     data: DirectoryLock,
     run_dir: PathBuf,
     keeper: DirectoryLock,
-    /// Names and contents of the files written to the runtime directory of the keeper (container shim), kept
+    /// Names and contents of the files written to the runtime directory of the keeper, kept
     /// so that they can be recreated.
     written: Mutex<Vec<(&'static str, Vec<u8>)>>,
 }
 
 impl EngineDirectoryLocks {
-    /// Locks the runtime directory of the keeper (container shim), creating it if needed.
+    /// Locks the runtime directory of the keeper, creating it if needed.
     ///
     /// # Errors
     /// Fails if another engine holds the lock.
@@ -195,7 +195,7 @@ impl EngineDirectoryLocks {
 }
 
 /// Creates the run directory, world-accessible because it may contain the API socket, and the root-only
-/// directory of the keeper (container shim).
+/// directory of the keeper.
 fn create_run_directories(run_dir: &Path, keeper_dir: &Path) -> Result<(), EngineError> {
     create_directory(run_dir, 0o755)?;
     if let Some(parent) = keeper_dir.parent() {

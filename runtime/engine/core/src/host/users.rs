@@ -22,7 +22,7 @@ pub(crate) fn data_dir(config: &EngineConfig) -> PathBuf {
 }
 
 /// The directory to lock, which is the same for all user mappings. Engines with different mappings would
-/// share the bridge and the keeper (container shim), so only one may run.
+/// share the bridge and the keeper, so only one may run.
 pub(crate) fn data_dir_to_lock(config: &EngineConfig) -> &Path {
     let own = config.data_dir.as_path();
     own.parent().filter(|_| config.users.is_some()).unwrap_or(own)

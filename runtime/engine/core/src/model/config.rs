@@ -21,9 +21,9 @@ use crate::model::subnet::Subnet;
 pub struct EngineConfig {
     /// Directory for images, containers and records; created if missing.
     pub data_dir: PathBuf,
-    /// Directory for the Unix socket of the keeper (container shim); created if missing.
+    /// Directory for the Unix socket of the keeper; created if missing.
     pub run_dir: PathBuf,
-    /// The executable of the keeper (container shim). `EXECUTABLE __keeper` must call `berth_exec::keeper::run`.
+    /// The executable of the keeper. `EXECUTABLE __keeper` must call `berth_exec::keeper::run`.
     pub executable: PathBuf,
     /// The name of the network bridge.
     pub bridge: String,

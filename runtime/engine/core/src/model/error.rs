@@ -78,7 +78,7 @@ pub enum EngineError {
     /// The image store cannot be opened.
     #[error("image store")]
     Images(#[source] ImageError),
-    /// The host lacks a required feature, or the keeper (container shim) is unreachable.
+    /// The host lacks a required feature, or the keeper is unreachable.
     #[error("container host")]
     Host(#[source] ExecError),
     /// The event loop thread cannot be spawned.

@@ -189,7 +189,7 @@ pub enum LifecycleOperation {
 pub(crate) enum Input {
     /// A command from an API client.
     Command(Command),
-    /// The keeper (container shim) reports that a process has exited.
+    /// The keeper reports that a process has exited.
     Exited { id: String, exit: ProcessExit },
     /// The kernel may have killed a process of a running container for memory.
     MemoryKill { id: String },

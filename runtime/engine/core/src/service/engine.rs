@@ -478,8 +478,8 @@ fn open_launcher(
     let on_report = move |report: KeeperEvent| {
         let KeeperEvent::Exited { id, exit } = report;
         if let Some(inputs) = inputs.upgrade() {
-            // If the event loop's queue is full, this blocks further reports from the keeper (container
-            // shim), so no exit is lost.
+            // If the event loop's queue is full, this blocks further reports from the keeper,
+            // so no exit is lost.
             drop(inputs.blocking_send(Input::Exited {
                 id,
                 exit: actions::convert_exit_status(&exit),

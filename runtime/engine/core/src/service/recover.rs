@@ -1,5 +1,5 @@
-//! Startup recovery: reconciles the stored container records with the processes that the keeper (container
-//! shim) reports.
+//! Startup recovery: reconciles the stored container records with the processes that the keeper
+//! reports.
 
 use std::collections::BTreeMap;
 
@@ -32,7 +32,7 @@ pub(crate) struct RecoveredEngineState {
     pub(crate) orphans: Vec<String>,
 }
 
-/// Reconciles the stored container records with the processes that the keeper (container shim) reports. Runs
+/// Reconciles the stored container records with the processes that the keeper reports. Runs
 /// before the event loop; may block.
 pub(crate) fn recover(
     records: &mut Records,
@@ -140,7 +140,7 @@ fn starts_at_boot(container: &Container, ran: bool, actions: &Actions) -> bool {
     run.started_at != 0 && (starts(false) || resumes() || starts(ran))
 }
 
-/// Handles processes that the keeper (container shim) reports but that match no container record.
+/// Handles processes that the keeper reports but that match no container record.
 fn handle_unmatched_processes(
     adopted: BTreeMap<String, AdoptedContainer>,
     actions: &Actions,

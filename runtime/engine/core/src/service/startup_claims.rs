@@ -18,7 +18,7 @@ pub(crate) struct ReservedHostResources {
     pub(crate) claims: EngineDirectoryLocks,
     pub(crate) subnet: Subnet,
     pub(crate) resources: HostResources,
-    /// This engine's keeper (container shim), if it is still running but its socket file was deleted.
+    /// This engine's keeper, if it is still running but its socket file was deleted.
     pub(crate) lost_keeper: Option<RunningKeeper>,
     pub(crate) keeper_dir: PathBuf,
     /// Serializes engine startups on this host. Held until other engines can see which resources this one uses.

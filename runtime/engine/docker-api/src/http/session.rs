@@ -362,7 +362,7 @@ mod tests {
 
     use super::*;
 
-    /// A fake container process: both ends of its attach socket, one for the keeper (container shim) and one
+    /// A fake container process: both ends of its attach socket, one for the keeper and one
     /// for the session.
     struct FakeProcess {
         keeper: UnixStream,

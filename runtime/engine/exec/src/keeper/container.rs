@@ -1,4 +1,4 @@
-//! The state that the keeper (container shim) holds for one container.
+//! The state that the keeper holds for one container.
 
 use std::os::fd::{AsFd, OwnedFd};
 use std::path::PathBuf;
@@ -114,7 +114,7 @@ pub(super) struct Container {
     pub(super) oom_before: u64,
     /// When the container must be killed (its fencing deadline), as time since boot.
     pub(super) kill_deadline: Option<Duration>,
-    /// A helper process that kills the container if this keeper (container shim) dies. Present only while the
+    /// A helper process that kills the container if this keeper dies. Present only while the
     /// container has a kill deadline.
     pub(super) watchdog: Option<sys::Watchdog>,
 }
@@ -158,7 +158,7 @@ impl Container {
     }
 
     /// If the container has a kill deadline, starts a watchdog process that kills it should this keeper
-    /// (container shim) die. If the watchdog cannot start, the container is killed now.
+    /// die. If the watchdog cannot start, the container is killed now.
     pub(super) fn start_watchdog(&mut self) {
         if let Some(process) = self.process.as_ref().filter(|_| self.kill_deadline.is_some()) {
             self.watchdog = sys::Watchdog::spawn(process.fd.as_fd())

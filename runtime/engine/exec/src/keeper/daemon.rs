@@ -1,4 +1,4 @@
-//! The container shim's connection to the daemon. There is only one at a time: a new connection replaces the old one.
+//! The keeper's connection to the daemon. There is only one at a time: a new connection replaces the old one.
 
 use std::collections::VecDeque;
 use std::os::fd::{AsFd, OwnedFd};

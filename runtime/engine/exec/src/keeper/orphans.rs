@@ -1,7 +1,7 @@
 //! Reaps child processes whose PIDs were never reported to the keeper.
 //!
 //! A container setup process can be killed, usually by the OOM killer, after forking the final process but
-//! before reporting that PID. The forked process is still a child of the keeper (container shim). If it were
+//! before reporting that PID. The forked process is still a child of the keeper. If it were
 //! not reaped, its PID namespace could never exit and the container would hang forever.
 
 use rustix::io::Errno;

@@ -1,4 +1,4 @@
-//! The epoll wrapper for the event loop of the keeper (container shim).
+//! The epoll wrapper for the event loop of the keeper.
 
 use std::collections::HashMap;
 use std::os::fd::{BorrowedFd, OwnedFd};

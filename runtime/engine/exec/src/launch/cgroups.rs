@@ -116,7 +116,7 @@ impl Launcher {
         }
     }
 
-    /// Removes the engine's cgroup. Call it after asking the keeper (container shim) to exit. Cgroups named
+    /// Removes the engine's cgroup. Call it after asking the keeper to exit. Cgroups named
     /// with `--cgroup-parent` on a container are kept.
     pub(super) fn remove_cgroups(&self) -> Result<(), ExecError> {
         let keeper_cgroups = keeper_cgroups(&self.config.cgroup_parent)?;
@@ -140,7 +140,7 @@ impl Launcher {
     }
 }
 
-/// The cgroup directories to move the keeper (container shim) into. On cgroup v1, covers only the
+/// The cgroup directories to move the keeper into. On cgroup v1, covers only the
 /// controller-less hierarchies, which service managers use to track processes.
 pub(crate) fn keeper_cgroups(parent: &str) -> Result<Vec<PathBuf>, ExecError> {
     let group = Path::new(parent.trim_start_matches('/')).join(keeper_discovery::KEEPER_CGROUP);

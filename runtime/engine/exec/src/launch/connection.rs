@@ -1,4 +1,4 @@
-//! A connection to the keeper (container shim), carrying requests, responses and exit events.
+//! A connection to the keeper, carrying requests, responses and exit events.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
@@ -18,13 +18,13 @@ use crate::protocol::{
     ContainerRecord, KeeperCommand, MAX_MESSAGE_BYTES, Message, Request, Response, VERSION, decode, encode,
 };
 
-/// How long to wait for a response from the keeper (container shim). Longer than its timeout for starting a container.
+/// How long to wait for a response from the keeper. Longer than its timeout for starting a container.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Timeout for sending a message and for receiving the handshake response.
 const SOCKET_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How long the keeper (container shim) may take to kill all containers and exit.
+/// How long the keeper may take to kill all containers and exit.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// The exit code reported when the real one is unknown.
@@ -32,7 +32,7 @@ const UNKNOWN_EXIT_CODE: i32 = 255;
 
 type ResponseWithDescriptor = (Response, Option<OwnedFd>);
 
-/// Optional protocol features that the keeper (container shim) supports.
+/// Optional protocol features that the keeper supports.
 #[derive(Debug, Default)]
 pub(super) struct KeeperFeatures {
     pub(super) deadlines: bool,
@@ -161,7 +161,7 @@ impl Connection {
         )
     }
 
-    /// Asks the keeper (container shim) to kill all containers and exit, and waits until it has.
+    /// Asks the keeper to kill all containers and exit, and waits until it has.
     pub(super) fn stop_keeper(&self) -> Result<(), ExecError> {
         self.closed.store(true, Ordering::Release);
         self.send(KeeperCommand::End)?;
@@ -208,7 +208,7 @@ impl Connection {
             }
             Message::Exited { id, exit: ended } => {
                 lock(&self.running).remove(&id);
-                // Ignore a send error: the keeper (container shim) retains the exit status, so it is not lost.
+                // Ignore a send error: the keeper retains the exit status, so it is not lost.
                 let _ = reports.send(KeeperEvent::Exited {
                     id,
                     exit: exit_from_record(ended),
@@ -219,7 +219,7 @@ impl Connection {
         }
     }
 
-    /// Handles a lost connection to the keeper (container shim). If it died, reports its containers as exited
+    /// Handles a lost connection to the keeper. If it died, reports its containers as exited
     /// with unknown status.
     fn on_disconnect(&self, reports: &SyncSender<KeeperEvent>) {
         self.lost.store(true, Ordering::Release);
@@ -243,11 +243,11 @@ impl Connection {
 
 fn send(socket: &OwnedFd, number: u64, ask: KeeperCommand, descriptors: &[BorrowedFd<'_>]) -> Result<(), ExecError> {
     let bytes = encode(&Request { number, ask });
-    // Any send error means that the keeper (container shim) is exiting or gone.
+    // Any send error means that the keeper is exiting or gone.
     channel::send(socket.as_fd(), &bytes, descriptors, SendFlags::empty()).map_err(|_| ExecError::KeeperGone)
 }
 
-/// Reads the handshake response, in which the keeper (container shim) lists its containers and supported features.
+/// Reads the handshake response, in which the keeper lists its containers and supported features.
 fn read_handshake(socket: &OwnedFd) -> Result<(Vec<ContainerRecord>, KeeperFeatures), ExecError> {
     let mut buffer = vec![0; MAX_MESSAGE_BYTES];
     let mut containers = Vec::new();

@@ -1,4 +1,4 @@
-//! Converts start failures reported by the keeper (container shim) into errors that name the failed setup step.
+//! Converts start failures reported by the keeper into errors that name the failed setup step.
 
 use berth_plan::{Plan, StageStep};
 

@@ -1,4 +1,4 @@
-//! Connects to the running keeper (container shim), or starts one from a sealed memfd copy of the executable.
+//! Connects to the running keeper, or starts one from a sealed memfd copy of the executable.
 
 use std::ffi::OsStr;
 use std::fs::{self, File};
@@ -25,23 +25,23 @@ use crate::keeper_discovery::{RunningKeeper, SOCKET_NAME};
 use crate::protocol::ContainerRecord;
 use crate::sealed_program::{KEEPER_RECORD, SealedProgram};
 
-/// The command-line argument that makes the executable run as the keeper (container shim).
+/// The command-line argument that makes the executable run as the keeper.
 const KEEPER_ARG: &str = "__keeper";
 
 /// The file mode bits that grant access to anyone but the owner.
 const GROUP_OTHER_BITS: u32 = 0o077;
 
-/// Maximum attempts to connect to the keeper (container shim), which may be exiting just as we connect.
+/// Maximum attempts to connect to the keeper, which may be exiting just as we connect.
 const MAX_CONNECT_ATTEMPTS: u32 = 3;
 
 /// The listen backlog. Small, since only one daemon connects at a time.
 const BACKLOG: i32 = 8;
 
-/// Handle to the keeper (container shim) process. `child` is set only if this process started it.
+/// Handle to the keeper process. `child` is set only if this process started it.
 #[derive(Debug)]
 pub(super) struct KeeperProcess {
     child: Option<Child>,
-    /// A running keeper (container shim) whose socket file was deleted. Cleared on connecting.
+    /// A running keeper whose socket file was deleted. Cleared on connecting.
     lost: Option<RunningKeeper>,
 }
 
@@ -58,7 +58,7 @@ impl KeeperProcess {
         Self { child: None, lost }
     }
 
-    /// Connects to the keeper (container shim) through its socket in the run directory, starting one if needed.
+    /// Connects to the keeper through its socket in the run directory, starting one if needed.
     pub(super) fn connect(
         &mut self,
         config: &HostConfig,
@@ -94,7 +94,7 @@ impl KeeperProcess {
         outcome
     }
 
-    /// Moves the keeper (container shim) into its own cgroup. Otherwise a service manager that stops or
+    /// Moves the keeper into its own cgroup. Otherwise a service manager that stops or
     /// restarts the engine's unit would kill the keeper and all containers. An existing keeper without
     /// running containers is not moved.
     fn move_to_own_cgroup(&self, config: &HostConfig, state: &[ContainerRecord]) {
@@ -132,12 +132,12 @@ impl KeeperProcess {
         socket_dir.connect()?.ok_or(ExecError::KeeperGone)
     }
 
-    /// Whether this process started the keeper (container shim), in which case there are no containers to adopt.
+    /// Whether this process started the keeper, in which case there are no containers to adopt.
     pub(super) fn is_new(&self) -> bool {
         self.child.is_some()
     }
 
-    /// Reaps the keeper (container shim) if it has exited.
+    /// Reaps the keeper if it has exited.
     fn reap(&mut self) {
         if let Some(mut child) = self.child.take()
             && let Ok(None) = child.try_wait()
@@ -146,7 +146,7 @@ impl KeeperProcess {
         }
     }
 
-    /// Waits for the keeper (container shim) to exit after a shutdown request, and removes its socket.
+    /// Waits for the keeper to exit after a shutdown request, and removes its socket.
     pub(super) fn wait(&mut self, config: &HostConfig) -> Result<(), ExecError> {
         if let Some(mut child) = self.child.take() {
             child.wait().map_err(ExecError::io("waiting for the keeper"))?;
@@ -159,7 +159,7 @@ impl KeeperProcess {
     }
 }
 
-/// Returns a process's parent PID. Used to find the keeper (container shim) from one of its containers;
+/// Returns a process's parent PID. Used to find the keeper from one of its containers;
 /// `SO_PEERCRED` would only give the process that called `listen`.
 fn parent_pid(pid: i32) -> Option<u32> {
     let status = fs::read_to_string(format!("/proc/{pid}/status")).ok()?;

@@ -27,7 +27,7 @@ pub(crate) struct LineCount {
 }
 
 impl LineCount {
-    /// Loads a log file's line counts from its extended attribute, which an earlier keeper (container shim)
+    /// Loads a log file's line counts from its extended attribute, which an earlier keeper
     /// may have written. Recounts the lines if the saved count is missing or stale.
     pub(crate) fn load(file: &File, size: u64) -> Self {
         let saved = read_xattr(file);
@@ -62,7 +62,7 @@ impl LineCount {
     }
 }
 
-/// The number of log lines in earlier, rotated files. `None` if an older keeper (container shim) wrote this
+/// The number of log lines in earlier, rotated files. `None` if an older keeper wrote this
 /// file, or the file system could not store the extended attribute.
 #[must_use]
 pub fn lines_in_earlier_files(file: &File) -> Option<u64> {

@@ -142,7 +142,7 @@ proptest! {
     }
 }
 
-/// The wire format must stay stable, because an upgraded engine talks to a keeper (container shim) started by
+/// The wire format must stay stable, because an upgraded engine talks to a keeper started by
 /// an earlier release.
 #[test]
 fn protocol_2_wire_format_is_stable() {

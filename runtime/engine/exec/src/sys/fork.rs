@@ -1,6 +1,6 @@
 //! A fork that costs the same however many descriptors the caller holds.
 //!
-//! A plain fork copies all descriptors, which the child must then close: 2 ms in a keeper (container shim)
+//! A plain fork copies all descriptors, which the child must then close: 2 ms in a keeper
 //! with 1,000 containers. Instead, an intermediate process shares the caller's memory and descriptor table,
 //! unshares only the low descriptors, forks the child as its sibling, and exits. The caller is suspended
 //! meanwhile, as in `vfork`. The child could unshare the table itself, but the caller would then have to wait

@@ -1,4 +1,4 @@
-//! A watchdog process that kills a container if its keeper (container shim) dies, since nothing else would
+//! A watchdog process that kills a container if its keeper dies, since nothing else would
 //! then enforce the container's fencing deadline.
 //!
 //! A parent-death signal would avoid the extra process, but the kernel clears it when the container changes
@@ -19,7 +19,7 @@ pub(crate) struct Watchdog(OwnedFd);
 
 impl Watchdog {
     /// Spawns the watchdog process. The caller must be single-threaded and have its standard streams open, as
-    /// the keeper (container shim) does.
+    /// the keeper does.
     pub(crate) fn spawn(container: BorrowedFd<'_>) -> Result<Self, Errno> {
         let (reader, writer) = pipe_with(PipeFlags::CLOEXEC)?;
         let Some(child) = fork()? else {
@@ -53,7 +53,7 @@ fn kill_container_on_pipe_close(pipe: BorrowedFd<'_>, container: BorrowedFd<'_>)
     dup_to(container, 1)?;
     close_from(2)?;
     // Start a new session and rename this process, so that it survives `pkill berth` and signals to the
-    // process group of the keeper (container shim).
+    // process group of the keeper.
     rustix::process::setsid()?;
     rustix::thread::set_name(c"fence")?;
     let (pipe, container) = (borrow_static_fd(0), borrow_static_fd(1));

@@ -726,7 +726,7 @@ fn dead_keeper_is_replaced(world: &LaunchFixture) {
     assert_eq!(fs::read(format!("/proc/{parent}/environ")).unwrap(), b"");
     let pid = nix::unistd::Pid::from_raw(parent.parse().unwrap());
     nix::sys::signal::kill(pid, nix::sys::signal::Signal::SIGKILL).unwrap();
-    // With the keeper (container shim) dead, the exit status is unknown (255). Cleanup kills the container
+    // With the keeper dead, the exit status is unknown (255). Cleanup kills the container
     // before its record is dropped.
     assert_eq!(world.wait_for_exit("orphan").code, 255);
     world.clean_up_container(&plan);

@@ -25,7 +25,7 @@ pub(crate) fn container_setup_waits_for_network_interface(world: &LaunchFixture)
 }
 
 /// The command must not run if the last network setup step (adding the default route) fails after the start
-/// request was sent to the keeper (container shim).
+/// request was sent to the keeper.
 pub(crate) fn no_command_runs_without_its_network(world: &LaunchFixture) {
     world.run("before", &["true"]);
     let before = list_host_resources();

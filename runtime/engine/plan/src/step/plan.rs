@@ -5,7 +5,7 @@ use serde::Serializer;
 use super::{HostStep, Namespace, Plan, StageStep};
 
 /// Serializes only the host-side setup steps that can be undone. The others are omitted so that older
-/// versions of the engine and the container shim can still parse the result.
+/// versions of the engine and the keeper can still parse the result.
 pub(super) fn serialize_undoable_steps<S: Serializer>(steps: &[HostStep], serializer: S) -> Result<S::Ok, S::Error> {
     let undone = |step: &&HostStep| !matches!(step, HostStep::Keys | HostStep::Services { .. });
     serializer.collect_seq(steps.iter().filter(undone))

@@ -1,4 +1,4 @@
-//! Fencing for containers that must never run on two hosts at once. The keeper (container shim) kills each at
+//! Fencing for containers that must never run on two hosts at once. The keeper kills each at
 //! its deadline, which the cluster extends whenever this host renews its lease.
 
 use std::collections::BTreeMap;
@@ -57,7 +57,7 @@ impl Actions {
         self.check_kill_deadline(id).is_err()
     }
 
-    /// Spawns a task that sends updated kill deadlines to the keeper (container shim). The shim kills a
+    /// Spawns a task that sends updated kill deadlines to the keeper. It kills a
     /// container at its deadline, so that it never runs on two hosts at once.
     pub(crate) fn spawn_deadline_forwarder(&self) {
         if let Some(gate) = &self.shared.gate {

@@ -40,7 +40,7 @@ impl Actions {
     fn launch_exec_blocking(&self, container: &Container, spec: &ExecSpec) -> Result<i64, LaunchFailure> {
         let shared = &self.shared;
         let _guard = self.exclude_freezes(container);
-        // PID reuse is harmless here: if the container has exited, the keeper (container shim) rejects the exec.
+        // PID reuse is harmless here: if the container has exited, the keeper rejects the exec.
         let root = RootfsMount::from_pid(u32::try_from(container.run.pid).unwrap_or_default())
             .map_err(failure_from_host_error)?;
         let accounts = root.account_files().map_err(failure_from_host_error)?;

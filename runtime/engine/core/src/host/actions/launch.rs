@@ -1,5 +1,5 @@
 //! Starts a container: mounts the rootfs, assigns ports and addresses, builds the launch plan and passes it
-//! to the keeper (container shim).
+//! to the keeper.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::path::PathBuf;

@@ -1,4 +1,4 @@
-//! Reads a rotated log, oldest file first: `NAME.2`, `NAME.1`, `NAME`. The keeper (container shim), which
+//! Reads a rotated log, oldest file first: `NAME.2`, `NAME.1`, `NAME`. The keeper, which
 //! writes the log, may rename and delete files concurrently.
 
 use std::collections::VecDeque;

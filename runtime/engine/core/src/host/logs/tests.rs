@@ -211,7 +211,7 @@ async fn a_container_that_never_ran_has_no_log() {
     assert!(output.recv().await.is_none());
 }
 
-/// A rotated log on disk, with methods that write and rotate it as the keeper (container shim) does.
+/// A rotated log on disk, with methods that write and rotate it as the keeper does.
 struct RotatedLog {
     temp_dir: tempfile::TempDir,
 }

@@ -83,7 +83,7 @@ impl ClaimedExec {
     /// request and overrides the create request.
     ///
     /// # Errors
-    /// If the keeper (container shim) rejects the attach; the exec is then marked as failed.
+    /// If the keeper rejects the attach; the exec is then marked as failed.
     pub async fn attach(&self, raw: bool) -> Result<AttachedStdio, Failure> {
         let exec = &self.pending.handle.exec;
         let config = &exec.config;

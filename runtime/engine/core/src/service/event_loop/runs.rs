@@ -102,7 +102,7 @@ impl EventLoop {
         }
 
         let restart_count = self.with_restart_state(id, |restarts| restarts.count());
-        // Skip the fsync. After a restart, the engine gets this state from the keeper (container shim). If
+        // Skip the fsync. After a restart, the engine gets this state from the keeper. If
         // the keeper is gone too, it assumes that a container recorded as launching did start.
         self.update_without_sync(id, |container| {
             container.begin_run(launched.pid, launched.started_at);
