@@ -8,7 +8,7 @@ use berth_wire::cluster::{DIRECTORY, HostDocument};
 use berth_wire::transaction::{Condition, Transaction};
 
 use crate::causes::ClusterCause;
-use crate::schema::{CommandError, State, TransactionBuilder, keys};
+use crate::schema::{CommandError, Scope, State, TransactionBuilder, keys};
 
 /// The version of the cluster.
 #[must_use]
@@ -34,11 +34,14 @@ pub fn begin(state: &State) -> Option<Transaction> {
 /// Makes `writes` raise the cluster to today's version, unless it has that. They then fail if a host has joined.
 ///
 /// # Errors
-/// A conflict that names the hosts to upgrade first.
+/// A conflict that names the hosts to upgrade first, or a host's unreadable document.
 pub(crate) fn require(state: &State, writes: &mut TransactionBuilder) -> Result<(), CommandError> {
     if current(state) >= VERSION {
         return Ok(());
     }
+
+    // A record that cannot be read may be that of any release.
+    state.require_readable(Scope::Members)?;
 
     let (mut hosts, mut lost) = (Vec::new(), Vec::new());
     for (id, host) in state.hosts.iter().filter(|(_, host)| !supports(&host.version, VERSION)) {
@@ -133,6 +136,10 @@ mod tests {
         );
 
         store.put("hosts/b", &host("b", "0.5.0"));
+        store.delete("hosts/c");
+        store.put("hosts/c", &"unreadable");
+        assert!(raise(&store).is_err());
+
         store.delete("hosts/c");
         assert!(store.write(&raise(&store).unwrap()));
         assert_eq!(current(&store.state), VERSION);

@@ -8,8 +8,7 @@ use rustix::fs::{FlockOperation, flock};
 
 use super::{RemovedVolume, Volumes};
 
-/// Among the volumes, since a reflink stays within a file system. No volume's name starts with an underscore, and a
-/// version without backups deletes the directory as an unfinished volume.
+/// Among the volumes, since a reflink stays within a file system. No volume's name starts with an underscore.
 pub(super) const MIRRORS_DIR: &str = "._mirrors";
 
 impl Volumes {
