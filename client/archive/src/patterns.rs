@@ -70,9 +70,9 @@ impl IgnoreRules {
                 reason,
             })
         });
-        let patterns = patterns.collect::<Result<Vec<_>, _>>()?;
+        let patterns = patterns.collect::<Result<Vec<_>, _>>()?.into_iter().flatten();
         Ok(Self {
-            patterns: patterns.into_iter().filter(|(_, path)| !path.is_empty()).collect(),
+            patterns: patterns.filter(|(_, path)| !path.is_empty()).collect(),
         })
     }
 
@@ -97,8 +97,8 @@ impl IgnoreRules {
     }
 }
 
-/// Parses a line into an exclude flag and one glob per path component.
-fn parse_rule(line: &str) -> Result<(bool, Vec<Glob>), PatternError> {
+/// Parses a line into its rules, each an exclude flag and one glob per path component.
+fn parse_rule(line: &str) -> Result<Vec<(bool, Vec<Glob>)>, PatternError> {
     let (is_exclusion, path) = match line.strip_prefix('!') {
         Some(path) => (false, path.trim_start()),
         None => (true, line),
@@ -110,8 +110,29 @@ fn parse_rule(line: &str) -> Result<(bool, Vec<Glob>), PatternError> {
         return Err(PatternError::ZeroByte);
     }
 
-    let glob = Glob::parse(&normalized_components(path).join("/"))?;
-    Ok((is_exclusion, glob.components()))
+    let components = normalized_components(path);
+    let paths = [Some(components.join("/")), across_directories(&components)];
+    let parse = |path: String| Ok((is_exclusion, Glob::parse(&path)?.components()));
+    paths.into_iter().flatten().map(parse).collect()
+}
+
+/// What else a rule matches that has `**` within a name, since Docker lets that cross directories too.
+fn across_directories(components: &[String]) -> Option<String> {
+    let is_within_name = |name: &String| name != "**" && name.contains("**");
+    if !components.iter().any(is_within_name) {
+        return None;
+    }
+
+    // `**.pem` is any path that ends so. Elsewhere, what `**` takes ends with a slash.
+    let path = components.join("/");
+    if let Some(suffix) = path.strip_prefix("**").filter(|suffix| !is_pattern(suffix)) {
+        return Some(format!("**/*{suffix}"));
+    }
+    let spread = components.iter().map(|name| match name.as_str() {
+        "**" => name.clone(),
+        name => name.replace("**", "*/**/"),
+    });
+    Some(Vec::from_iter(spread).join("/"))
 }
 
 /// Splits a path into components, resolving `.` and `..`.
@@ -155,6 +176,27 @@ mod tests {
         }
         assert!(!IgnoreRules::parse("# nothing\n").unwrap().excludes("a"));
         assert!(IgnoreRules::parse("**").unwrap().excludes("a"));
+    }
+
+    #[test]
+    fn two_stars_within_a_name_cross_directories() {
+        for (rule, path, expected) in [
+            ("**.pem", "k.pem", true),
+            ("**.pem", "a/b/k.pem", true),
+            ("**.pem", "a/k.pem.txt", false),
+            ("**.env", "a/.env", true),
+            ("src/**.env", "src/a/b/.env", true),
+            ("src/**.env", "other/.env", false),
+            ("a**/key", "a/x/key", true),
+            ("a**", "b/a", false),
+            ("*\n!**.js", "a/b.js", false),
+        ] {
+            assert_eq!(
+                IgnoreRules::parse(rule).unwrap().excludes(path),
+                expected,
+                "{rule} {path}"
+            );
+        }
     }
 
     #[test]
