@@ -13,7 +13,7 @@ use tokio::time::timeout;
 
 use crate::{Options, is_valid_path};
 
-/// Size limit of the HTTP status line. A longer one is cut.
+/// Size limit of the HTTP status line, with the interim responses before it. A longer one is cut.
 const MAX_STATUS_LINE_BYTES: usize = 4096;
 
 /// Maximum bytes of an HTTP probe's response to read and discard after the status line, so that the server
@@ -125,11 +125,21 @@ async fn send(
     response
 }
 
+/// The status line of the final response. Interim ones, such as 103 Early Hints, say nothing about health.
 async fn read_status_line(stream: impl AsyncRead + Unpin) -> io::Result<String> {
-    let mut line = Vec::new();
-    let mut limited = BufReader::new(stream.take(MAX_STATUS_LINE_BYTES as u64));
-    limited.read_until(b'\n', &mut line).await?;
-    Ok(String::from_utf8_lossy(&line).trim().replace(char::is_control, " "))
+    let mut lines = BufReader::new(stream.take(MAX_STATUS_LINE_BYTES as u64)).split(b'\n');
+    let mut is_within_interim = false;
+    while let Some(line) = lines.next_segment().await? {
+        let line = String::from_utf8_lossy(&line).trim().replace(char::is_control, " ");
+        if is_within_interim {
+            is_within_interim = !line.is_empty();
+        } else if line.starts_with("HTTP/1.1 1") && !line.starts_with("HTTP/1.1 101") {
+            is_within_interim = true;
+        } else {
+            return Ok(line);
+        }
+    }
+    Ok(String::new())
 }
 
 #[cfg(test)]
@@ -188,7 +198,11 @@ mod tests {
             (b"HTTP/1.1 200 \xfc\0ber\n", Ok("HTTP/1.1 200 \u{fffd} ber")),
             (
                 b"HTTP/1.1 103 Early Hints\r\n\r\nHTTP/1.1 500 No\r\n\r\n",
-                Err("the response is not HTTP"),
+                Err("HTTP/1.1 500 No"),
+            ),
+            (
+                b"HTTP/1.1 103 Early Hints\r\nLink: </a>\r\n\r\nHTTP/1.1 200 OK\r\n\r\n",
+                Ok("HTTP/1.1 200 OK"),
             ),
             (b"SSH-2.0-x\r\n", Err("the response is not HTTP")),
             (b"", Err("the response is not HTTP")),
