@@ -46,6 +46,8 @@ fn containers_survive_loss_of_the_journal() {
         .to_owned();
     bench.engine.restart();
     assert_eq!(docker.ok(&["ps", "-aq"]), "");
+    let prune = docker.run(&["volume", "prune", "-f"]);
+    assert!(prune.stderr.contains("runs without a record"), "{}", prune.stderr);
     let process_name = || std::fs::read_to_string(format!("/proc/{pid}/comm")).unwrap_or_default();
     assert_eq!(process_name(), "sleep\n");
     // Stopping the engine does not kill containers that are missing from its journal (on-disk container

@@ -191,8 +191,7 @@ async fn route(api: Arc<Api>, request: Request<Body>) -> ApiResult {
     let uri = request.uri().clone();
     let path = percent_encoding::percent_decode_str(uri.path()).decode_utf8_lossy();
     let (minor, path) = split_version(&path)?;
-    let method = request.method().clone();
-    let params = Params::parse(uri.query().unwrap_or(""));
+    let (method, params) = (request.method().clone(), Params::parse(uri.query().unwrap_or("")));
     let segments: Vec<&str> = path.strip_prefix('/').unwrap_or(path).split('/').collect();
 
     match (method.as_str(), segments.as_slice()) {

@@ -199,6 +199,11 @@ pub enum Failure {
     OwnerUnknown { kind: &'static str, name: String },
     #[error("{}", prune_unconfirmed(kind, name).text())]
     PruneUnconfirmed { kind: &'static str, name: String },
+    #[error(
+        "no volume was pruned, because container {container:.12} runs without a record and may use any of them: \
+         bring back the engine's journal and restart berth, or kill the process that berth's log names"
+    )]
+    PruneBesideOrphan { container: String },
     #[error("volume {name} is moving {} another host", if *is_incoming { "from" } else { "to" })]
     VolumeMoving { name: String, is_incoming: bool },
     #[error("{}", volume_moved(name, old_copy).text())]

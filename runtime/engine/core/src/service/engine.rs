@@ -70,8 +70,6 @@ pub struct Engine {
     registrations: watch::Receiver<Registrations>,
     confirmed: Arc<watch::Sender<LastRegistrationWrite>>,
     event_loop: JoinHandle<()>,
-    /// Running containers that have no record.
-    orphans: Vec<String>,
     /// Keeps other engines out of this one's directories until it is dropped.
     _directory_locks: Arc<EngineDirectoryLocks>,
     /// Periodic work, which ends when this is dropped.
@@ -138,6 +136,7 @@ impl Engine {
             prepared.events,
             (config.data_dir.into(), prepared.id.into()),
             Registries::new(config.registries),
+            prepared.orphans.into(),
         );
         berth_futures::spawn(remove_outdated_builtins(handle.clone()));
         let mut background = JoinSet::new();
@@ -151,7 +150,6 @@ impl Engine {
             registrations: prepared.registrations,
             confirmed: prepared.confirmed,
             event_loop,
-            orphans: prepared.orphans,
             _directory_locks: prepared.claims,
             _background: background,
         })
@@ -198,18 +196,11 @@ impl Engine {
         let shared = &self.handle.actions.shared;
         let network = shared.cluster.current().network;
         let has_ingress = network.is_some_and(|network| !network.mesh.is_empty()) || shared.launcher.has_proxy();
-        let in_use = !busy.is_empty() || has_ingress || self.has_running_orphans().await;
+        let in_use = !busy.is_empty() || has_ingress || self.handle.running_orphan().await.is_some();
         ClosedEngine {
             teardown: mode == ShutdownMode::StopAndTeardown || !in_use,
             engine: self,
         }
-    }
-
-    async fn has_running_orphans(&self) -> bool {
-        let actions = self.handle.actions.clone();
-        let orphans = self.orphans.clone();
-        let runs = move || orphans.iter().any(|id| actions.check_running(id).is_ok());
-        self.handle.actions.run_blocking(runs).await.unwrap_or_default()
     }
 
     /// Stops the engine. Without a running container, ingress port or route, everything is torn down in either mode.

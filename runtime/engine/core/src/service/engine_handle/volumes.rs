@@ -125,8 +125,12 @@ impl Volumes<'_> {
     /// Removes unused volumes that match `should_prune`. Returns their names and the bytes reclaimed.
     ///
     /// # Errors
-    /// If the engine is shutting down, or cannot find out what services own.
+    /// If the engine is shutting down, or cannot find out what services own or containers use.
     pub async fn prune(self, should_prune: impl Fn(&Volume) -> bool + Send) -> Result<(Vec<String>, u64), Failure> {
+        if let Some(container) = self.0.running_orphan().await {
+            return Err(Failure::PruneBesideOrphan { container });
+        }
+
         let owners = self.owners().await;
         // While holding the lock, only rename the volumes' directories; their files are deleted after the
         // lock is released.
