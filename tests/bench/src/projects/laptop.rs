@@ -40,7 +40,7 @@ impl<'a> Laptop<'a> {
         let mut server = Command::new("unshare");
         server.args(["--mount", "--pid", "--fork", "--kill-child", "sh", "-ec"]);
         server
-            .args([include_str!("../../../swarm/sshd.sh"), "sh"])
+            .args([include_str!("../../../cluster/sshd.sh"), "sh"])
             .arg(home.path());
         let sshd = hosts
             .lan

@@ -343,7 +343,6 @@ impl Cluster {
         let id = HostId::new(&random_id()?);
         let mut host = build_host_record(&id, host_name, version, addresses.address, addresses.port);
         let draft = LocalHostConfig {
-            format: HOST_CONFIG_VERSION,
             listen: addresses.listen,
             peer_port: self.settings.new_peer_port(),
             // An address that the operator has given does not follow the host's interfaces.

@@ -67,6 +67,8 @@ pub(super) async fn run(cluster: Weak<Cluster>, joined: Arc<JoinedHost>) {
             (last.reloads != view.reloads || changes.touch_hosts() || changes.touch_faults()).then_some(())
         };
         joined.store.wait_for_cached_state(POLL_INTERVAL, has_changed).await;
+        // This does not wait for the other steps, since the host may be stopped right after a deploy.
+        let noted_version = note_version(&joined);
         sleep(DEBOUNCE).await;
         last = joined.store.snapshot();
 
@@ -85,7 +87,7 @@ pub(super) async fn run(cluster: Weak<Cluster>, joined: Arc<JoinedHost>) {
 
         // All steps run, even if an earlier one fails.
         for result in [
-            note_version(&joined),
+            noted_version,
             cluster.refresh_members(&joined),
             cluster.refresh_address(&joined, &mut address, &mut pending),
             cluster.restart_at_new_address(&joined, &mut pending).await,
