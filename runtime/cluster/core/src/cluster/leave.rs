@@ -74,7 +74,9 @@ impl Cluster {
             ClusterError::unavailable(format!("{} is still a host of the cluster: {reason}", host.name))
         };
         let state = retry(|| joined.store.quorum_view()).await.map_err(failed)?;
-        state.require_readable(Scope::Owners)?;
+        if !force {
+            state.require_readable(Scope::Owners)?;
+        }
         for volume in abandoned {
             check_giving_up(&state, volume)?;
         }

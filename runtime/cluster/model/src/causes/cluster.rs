@@ -24,7 +24,7 @@ causes! {
         // The cluster's version.
         /// `hosts` has the name and release of each host to upgrade, and `lost` the names of those that are lost.
         NeedsUpgrade { release: &'static str, hosts: Vec<String>, lost: Vec<String> } => (
-            "a deploy needs every host to run berth {release} or later, so nothing was changed. Upgrade {}{}",
+            "a deploy needs every host to run berth {release} or later. Upgrade {}{}",
             hosts.join(", "), removal_advice(lost)
         ),
         JoinerOutdated { release: String, wanted: &'static str } => (

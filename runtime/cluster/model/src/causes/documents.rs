@@ -13,6 +13,7 @@ causes! {
             "the cluster has no unreadable document {name:?}. List them: {}", list_documents()
         ),
         StillUnreadable { name: String, error: String } => ("document {name}: the new text is unreadable too: {error}"),
+        OtherId { name: String } => ("document {name}: the new text has another id, so it belongs to another key"),
         RecordOfHost { host: String } => (
             "a host writes its record again while it runs. Start it, or remove it: {}",
             Remedy::new("berth hosts rm").arg(host)

@@ -5,18 +5,19 @@
 //! none, so each rule must hold either way.
 
 mod holds;
+mod repair;
 
 use std::fmt;
 use std::sync::Arc;
 
 use berth_wire::cluster::{DIRECTORY, HostDocument};
 use berth_wire::ids::{HostId, ServiceId};
-use berth_wire::transaction::{Condition, Transaction, Write};
+use berth_wire::transaction::{Condition, Transaction};
 use serde::Deserialize;
 use serde_json::error::Category;
 
 use super::services::Service;
-use super::{CommandError, State, Stored, TransactionBuilder, keys, to_json};
+use super::{CommandError, State, Stored, TransactionBuilder, keys};
 use crate::causes::DocumentCause;
 
 pub use holds::Scope;
@@ -233,64 +234,6 @@ impl State {
         let name = name.to_owned();
         let found = self.unreadable.get(&name);
         found.ok_or_else(|| CommandError::not_found(DocumentCause::NoSuchUnreadable { name }))
-    }
-
-    /// The transaction that replaces the unreadable document `name` with `text`, or deletes it for `None`.
-    ///
-    /// # Errors
-    /// If there is no such document, or `text` is unreadable too.
-    pub fn repair(&self, name: &str, text: Option<&str>) -> Result<Transaction, CommandError> {
-        let document = self.find_unreadable(name)?;
-        let key = document.store_key();
-        let name = name.to_owned();
-        let mut writes = TransactionBuilder::default();
-        writes.if_key_unchanged(key.clone(), Some(document));
-
-        let Some(text) = text else {
-            // Deleting its record would remove the host, without the checks and the cleanup that this needs.
-            if let Key { kind: "hosts", id, .. } = document.key() {
-                let host = id.to_owned();
-                return Err(CommandError::conflict(DocumentCause::RecordOfHost { host }));
-            }
-            match document.directory() {
-                Some(directory) => writes.delete_directory(directory),
-                None => writes.delete(key),
-            };
-            return Ok(writes.build());
-        };
-
-        let mut repaired = self.clone();
-        repaired.apply(&key, Some(text), self.index + 1);
-        if let Some(still) = repaired.unreadable.get(&name) {
-            let error = still.error.to_string();
-            return Err(CommandError::invalid(DocumentCause::StillUnreadable { name, error }));
-        }
-
-        // A container registers on condition of the exact text of its task or placement, as Berth writes that.
-        let canonical = match document.key() {
-            Key {
-                kind: "tasks",
-                id,
-                document: "task",
-            } => repaired.services.tasks.get(id).map(|task| to_json(&task.value)),
-            Key {
-                kind: "containers",
-                id,
-                document: "place",
-            } => {
-                let placement = repaired
-                    .containers
-                    .get(id)
-                    .and_then(|container| container.placement.as_deref());
-                placement.map(to_json)
-            }
-            _ => None,
-        };
-        writes
-            .0
-            .writes
-            .push(Write::set(key, canonical.as_deref().unwrap_or(text)));
-        Ok(writes.build())
     }
 
     /// Deletes the unreadable reports that nothing depends on, which would block their writers. `begin` starts a

@@ -65,6 +65,14 @@ pub(crate) fn require(state: &State, writes: &mut TransactionBuilder) -> Result<
     Ok(())
 }
 
+/// Checks that a deploy would get the version that it needs.
+///
+/// # Errors
+/// The conflict with which that deploy would be refused.
+pub fn check_deploy(state: &State) -> Result<(), CommandError> {
+    require(state, &mut TransactionBuilder::default())
+}
+
 /// Whether the host's release is too low for the cluster.
 pub(crate) fn is_outdated(state: &State, host: &HostDocument) -> bool {
     !supports(&host.version, current(state))
@@ -131,8 +139,8 @@ mod tests {
         store.put("leases/b", &1);
         assert_eq!(
             raise(&store).unwrap_err().to_string(),
-            "a deploy needs every host to run berth 0.5.0 or later, so nothing was changed. Upgrade b (0.4.0), \
-             c (0.4.0). Or remove a host that is gone for good: `berth hosts rm c`"
+            "a deploy needs every host to run berth 0.5.0 or later. Upgrade b (0.4.0), c (0.4.0). \
+             Or remove a host that is gone for good: `berth hosts rm c`"
         );
 
         store.put("hosts/b", &host("b", "0.5.0"));

@@ -328,6 +328,7 @@ impl Fragment for Failure {
             | Self::Plan(..)
             | Self::Record(..)
             | Self::Io(..)
+            | Self::PruneBesideOrphan { .. }
             | Self::Stopping => self.to_string().into(),
         }
     }

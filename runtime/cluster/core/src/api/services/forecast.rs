@@ -78,7 +78,10 @@ pub(super) async fn forecast(
     // `prepare` and `simulate` are too long for the async threads. Between them, ask the hosts for the images, and
     // find the hosts without which the store has no majority.
     let (steps, quorum_critical_hosts) = tokio::join!(read_steps(&joined, &state, services), critical_hosts(&joined));
-    let (steps, warnings): (Vec<_>, Vec<_>) = steps?.into_iter().unzip();
+    let (steps, mut warnings): (Vec<_>, Vec<Vec<Message>>) = steps?.into_iter().unzip();
+    if let (Err(error), Some(first)) = (berth_cluster_model::version::check_deploy(&state), warnings.first_mut()) {
+        first.push(Message::from(error.cause()));
+    }
 
     let simulate = move || -> ApiResult {
         let mut forecast = forecast_project(&state, &project, &steps, &quorum_critical_hosts)?;

@@ -283,6 +283,11 @@ fn hosts_write_back_what_is_deleted_as_unreadable() {
     for name in keys_of_web_and_db(&web) {
         corrupt(&mut web, &name, "{", Seen::AtStart);
         assert!(web.cluster.write(&web.cluster.state.repair(&name, None).unwrap()));
+
+        // The scheduler is faster than the hosts.
+        web.cluster.stalled.extend(HOSTS);
+        web.cluster.wait(0);
+        web.cluster.stalled.clear();
         while let Some(transaction) = next_write_back(&web, &saved) {
             assert!(web.cluster.write(&transaction));
         }
@@ -328,6 +333,11 @@ fn commands_name_the_document_that_they_depend_on() {
     assert_eq!(state.find_service("cache").unwrap_err().kind(), ErrorKind::NotFound);
     assert_eq!(
         state.repair("services/web", Some("{")).unwrap_err().kind(),
+        ErrorKind::Invalid
+    );
+    let of_api = &documents(&web)["services/api"];
+    assert_eq!(
+        state.repair("services/web", Some(of_api)).unwrap_err().kind(),
         ErrorKind::Invalid
     );
     assert_eq!(
