@@ -79,13 +79,16 @@ const SEARCHES: [&str; 8] = [
 /// The files that may search for words, and whose texts those are.
 const FOREIGN_TEXTS: [(&str, &str); 19] = [
     ("cli/src/advice.rs", "the arguments of a command"),
-    ("cli/src/docker/containers/run.rs", "Docker"),
-    ("cli/src/docker/docker_config.rs", "Docker's credential helpers"),
-    ("cli/src/hosts/access.rs", "Docker"),
-    ("cli/src/hosts/machine/shell.rs", "ssh"),
-    ("cli/src/keys/", "etcd"),
-    ("cli/src/services/template/source.rs", "the template library"),
-    ("cli/src/status/agreement.rs", "a test of Berth's output"),
+    ("cli/src/commands/docker/containers/run.rs", "Docker"),
+    (
+        "cli/src/commands/docker/docker_config.rs",
+        "Docker's credential helpers",
+    ),
+    ("cli/src/commands/hosts/access.rs", "Docker"),
+    ("cli/src/commands/hosts/machine/shell.rs", "ssh"),
+    ("cli/src/commands/keys/", "etcd"),
+    ("cli/src/commands/services/template/source.rs", "the template library"),
+    ("cli/src/commands/status/agreement.rs", "a test of Berth's output"),
     ("client/upgrade/", "earlier releases"),
     ("compose/src/yaml", "the YAML library"),
     ("cli/src/config_yaml.rs", "the YAML library"),

@@ -507,15 +507,21 @@ mod tests {
 
     #[test]
     fn a_drain_does_not_wait_for_the_lost_host_of_a_volume() {
-        for (waits, wanted) in [
-            ("waits for host b, which has its volume data", true),
-            ("waits for its volume data", false),
+        let lost_volume = Reason::LostVolume {
+            host: "b".to_owned(),
+            volume: "data".to_owned(),
+        };
+
+        for (waits_reason, wanted) in [
+            (Some(lost_volume), true),
+            (Some(Reason::AwaitsData), false),
+            (None, false),
         ] {
             let row = PlacementRow {
-                waits: waits.to_owned(),
+                waits_reason,
                 ..PlacementRow::default()
             };
-            assert_eq!(waits_indefinitely(&row), wanted, "{waits}");
+            assert_eq!(waits_indefinitely(&row), wanted, "{row:?}");
         }
     }
 }

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 
+use berth_wire::transaction::Write;
 use imbl::OrdMap;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -68,15 +69,19 @@ fn scheduler_only_records_the_volumes_of_slots() {
     let role = state.scheduler.clone().unwrap();
     let mut scheduler = Scheduler::new(&role.host, &role.lease);
     scheduler.set_wall_clock(state.services.reports.values().map(|report| report.time).max().unwrap());
-    for write in scheduler.decide(&state, 0).into_iter().flat_map(|one| one.writes) {
-        let berth_wire::transaction::Write::Set(set) = write else {
-            panic!("{write:?}")
-        };
-        assert!(
-            set.key.starts_with(&crate::keys::document_key("slot-volumes", "")),
-            "{set:?}"
-        );
-        state.apply(&set.key, Some(&set.value), state.index + 1);
+    // It also divides the balancers into parts.
+    for _ in 0..2 {
+        for write in scheduler.decide(&state, 0).into_iter().flat_map(|one| one.writes) {
+            let key = match &write {
+                Write::Set(set) => &set.key,
+                Write::Delete(delete) => &delete.key,
+            };
+            assert!(
+                key.contains("/slot-volumes/") || key.contains("/balancers/"),
+                "{write:?}"
+            );
+            super::parts::apply(&mut state, &write);
+        }
     }
     assert!(!state.slot_volumes.is_empty());
     for now in [0, 60_000] {
@@ -136,15 +141,12 @@ fn documents_are_split_without_a_visible_change() {
             transactions.extend(state.status_update(host, StoredStatus::clone(status)));
         }
         for write in transactions.iter().flat_map(|one| &one.writes) {
-            deleted += usize::from(matches!(write, berth_wire::transaction::Write::Delete(_)));
+            deleted += usize::from(matches!(write, Write::Delete(_)));
             super::parts::apply(&mut state, write);
             assert_eq!(contents(&state), contents(&before));
         }
     }
-    assert_eq!(
-        deleted,
-        before.status.len() + before.network.balancers.len() + state.slot_volumes.len()
-    );
+    assert_eq!(deleted, before.status.len() + before.network.balancers.len());
     assert_eq!(state.services.tasks, before.services.tasks);
 }
 

@@ -23,8 +23,8 @@ pub(super) struct Change {
     pub(super) hosts: Vec<String>,
     /// Why the other slots would get none.
     pub(super) problems: Vec<Message>,
-    /// Why the image may not be the newest. A deploy reports this again.
-    warnings: Vec<Message>,
+    /// What a deploy would warn of, such as an image that may not be the newest.
+    pub(super) warnings: Vec<Message>,
 }
 
 /// Whether it is a one-time job that ran before a rollback, which any write would run again.

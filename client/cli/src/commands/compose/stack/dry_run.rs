@@ -74,6 +74,10 @@ pub(in crate::commands::compose) async fn dry_run(request: &Request<'_>, state: 
         let verb = verb(&target, &unseen);
         change.changes.extend(unseen.into_iter().map(str::to_owned));
         print_line(&describe(verb, &format!("{}_{name}", project.name), &change))?;
+        // The plan has printed those of unchanged services. `up` gets the others with its writes.
+        for warning in change.warnings.iter().filter(|_| change.action != DeployAction::None) {
+            print_diagnostic(message!("warning: service {name}: {}", warning));
+        }
         if !change.problems.is_empty() {
             print_diagnostic(message!("service {name}: {}", forecast_summary.shortage(name)));
             code = FAILED;

@@ -24,7 +24,11 @@ impl Store {
         if value.is_some() {
             self.indexes.insert(key.to_owned(), index);
         } else {
-            self.indexes.remove(key).expect("only existing keys can be deleted");
+            let count = self.indexes.len();
+            let below = format!("{key}/");
+            self.indexes
+                .retain(|other, _| other != key && !other.starts_with(&below));
+            assert!(self.indexes.len() < count, "only existing keys can be deleted");
         }
         self.state.apply(key, value, index);
     }

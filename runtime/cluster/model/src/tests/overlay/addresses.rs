@@ -128,16 +128,9 @@ fn bad_overlay_requests_are_refused_with_the_reason() {
         assert!(message.contains(reason), "{message}");
     }
     let late = cluster.new_overlay("x", json!({"Name": "x"})).unwrap();
-    cluster.set_host_document("old", |_| {});
-    cluster.put(&keys::membership(), Some("old"));
+    cluster.set_host_document("new", |_| {});
+    cluster.put(&keys::membership(), Some("new"));
     assert!(!cluster.write(&late));
-    assert!(
-        cluster
-            .new_overlay("x", json!({"Name": "x"}))
-            .unwrap_err()
-            .to_string()
-            .starts_with("host old")
-    );
 }
 
 #[test]

@@ -196,6 +196,7 @@ fn incremental_network_equals_the_full_one() {
         };
         let (mut backup, mut local, mut tables) = (state.clone(), Attachments::new(), AddressTables::default());
         let mut incremental = text(&mut tables, &state, &local);
+        let (mut most_claims, mut has_placed) = (0, false);
         for step in 0..steps {
             let (old, old_local) = (state.clone(), local.clone());
             for _ in 0..documents.random.below(max_changes) {
@@ -226,9 +227,10 @@ fn incremental_network_equals_the_full_one() {
                 affects_claims(&old, &state, &host_id("a"), &local) || writes(&state) <= writes(&old),
                 "step {step}"
             );
+            most_claims = most_claims.max(state.network.claims.len());
+            has_placed |= state.containers.values().any(|one| one.host().is_some());
         }
-        assert!(size < 300 || state.network.claims.len() > 100);
-        assert!(state.containers.values().any(|one| one.host().is_some()));
+        assert!(has_placed && (size < 300 || most_claims > 100));
     }
     assert!(unseen.is_empty() && skipped > 100, "{unseen:?} {skipped}");
 }

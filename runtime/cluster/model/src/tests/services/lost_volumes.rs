@@ -46,6 +46,22 @@ pub(super) fn remove_host(web: &mut Web, host: &str) {
     web.wait(MONITOR_MS);
 }
 
+/// Makes the old copy on `c` the volume `data`, as `berth volume promote` does.
+fn promote_on_c(web: &mut Web) {
+    let state = &web.cluster.state;
+    let mut listings = Listings::from_iter(state.hosts.keys().map(|host| (host.clone(), BTreeMap::new())));
+    listings.insert(host_id("c"), [(OLD_COPY.to_owned(), 1)].into());
+    let options = PromoteOptions {
+        force: false,
+        replace: false,
+    };
+    let plan = plan_promotion(state, &listings, OLD_COPY, options).unwrap();
+
+    let (writes, _) = plan.record(state, &crate::tests::copy_id("promoted"), 1);
+    assert!(web.cluster.write(&writes));
+    report(web, "c", &["data"]);
+}
+
 fn remove_web(web: &mut Web) {
     let removal = remove_service(&web.cluster.state, &service_id("web"), 0).unwrap();
     assert!(web.cluster.write(&removal));
@@ -252,7 +268,7 @@ fn old_copy_is_used_once_it_is_made_current() {
     web.drain("c");
     remove_host(&mut web, "a");
     assert_waits(&web, &format!("on c: `berth volume promote {OLD_COPY}`"));
-    report(&mut web, "c", &["data"]);
+    promote_on_c(&mut web);
     assert_eq!(web.hosts(), ["c"]);
 }
 
@@ -410,7 +426,7 @@ fn promotion_leaves_the_copy_of_another_slot_alone() {
                 .any(|note| note.text().contains("the removed host a may have newer data"))
         );
     }
-    report(&mut web, "c", &["data"]);
+    promote_on_c(&mut web);
     assert_eq!(web.hosts(), ["c", "b"]);
 }
 
@@ -472,7 +488,8 @@ fn host_of_an_old_copy_creates_the_volume_only_once_it_is_abandoned() {
     }
     remove_host(&mut web, "a");
     report(&mut web, "b", &[]);
-    assert_eq!([may_create(&web, "c"), may_create(&web, "b")], [[false; 2]; 2]);
+    // On `b` it would only be a namesake, which replaces nothing.
+    assert_eq!([may_create(&web, "c"), may_create(&web, "b")], [[false; 2], [true; 2]]);
     remove_host(&mut web, "b");
     abandon(&mut web, "data");
     let reasons = explain_service(&web.cluster.state, "web").unwrap().reasons;

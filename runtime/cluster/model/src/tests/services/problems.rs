@@ -483,7 +483,10 @@ fn joining_host_gets_time_for_its_lease_member_and_tunnel() {
     web.cluster.revive("d");
     let observations = &mut web.cluster.problems.observations;
     observations.unreachable_members = [("d".to_owned(), false), ("872299de".to_owned(), false)].into();
-    observations.network.problems = vec!["d: it has not entered the network".to_owned()];
+    let fault = berth_wire::reasons::NetworkFault::OfHost { host: "d".to_owned() };
+    observations
+        .network
+        .add_problem(fault, "d: it has not entered the network".to_owned());
     web.wait(29_000);
     assert_eq!(web.past_kinds(), []);
 

@@ -36,6 +36,9 @@ fn rich_cluster() -> Web {
             ..HostSettings::default()
         };
         cluster.put_json(&keys::document_key("settings", host), &settings);
+        cluster.publish_status(host, |status| {
+            _ = status.inventory.images.insert("sha256:1".to_owned(), Vec::new())
+        });
     }
     let secret = Secret {
         id: "token".to_owned(),
@@ -105,6 +108,23 @@ fn documents(web: &Web) -> BTreeMap<String, String> {
     let name = |key: &str| key[DIRECTORY.len() + 1..].to_owned();
     let keys = web.cluster.keys.iter();
     keys.map(|(key, (text, _))| (name(key), text.clone())).collect()
+}
+
+/// Which host keeps an image ready may change, since one with unknown settings gets nothing new.
+#[track_caller]
+fn assert_same(left: &BTreeMap<String, String>, right: &BTreeMap<String, String>, case: &str) {
+    let without_standby = |text: &String| {
+        let mut document = serde_json::from_str(text).unwrap_or_else(|_| json!(text));
+        if let Value::Object(fields) = &mut document {
+            fields.retain(|name, _| !name.starts_with("standby"));
+        }
+        document
+    };
+
+    for name in left.keys().chain(right.keys()) {
+        let [left, right] = [left, right].map(|all| all.get(name).map(without_standby));
+        assert_eq!(left, right, "{name} after {case}");
+    }
 }
 
 fn corrupt(web: &mut Web, name: &str, text: &str, seen: Seen) {
@@ -206,7 +226,7 @@ fn no_unreadable_document_costs_anything_else() {
                 !is_mended || name == "scheduler" || name.contains("balancers/"),
                 "{case}"
             );
-            assert_eq!(left, original, "{case}");
+            assert_same(&left, &original, &case);
             assert_eq!((&web.engines, &web.cluster.steps), (&engines, &Vec::new()), "{case}");
             assert_eq!(next_write_back(&web, &saved), None, "{case}");
             assert_eq!(saved_services(&web, &saved), saved, "{case}");
@@ -218,7 +238,8 @@ fn no_unreadable_document_costs_anything_else() {
             }
             web.wait(DEADLINE_MS);
             assert!(web.cluster.state.unreadable.is_empty(), "{case}");
-            assert_eq!((&documents(&web), &web.engines), (&original, &engines), "{case}");
+            assert_same(&documents(&web), &original, &case);
+            assert_eq!(web.engines, engines, "{case}");
         }
     }
 
