@@ -1629,8 +1629,7 @@ paths:
       responses:
         '200':
           description: >-
-            The cause and its remedy, or null. It is an object if the request has `Accept: application/json`, unless
-            the host has 0.3.0 or older.
+            The cause and its remedy, or null. It is an object if the request has `Accept: application/json`.
           content:
             application/json:
               schema:
@@ -2082,7 +2081,7 @@ components:
           type: string
           enum: [no_cluster, unavailable, not_found, conflict, rejected, failed]
           description: >-
-            Missing from older hosts, and for an unknown path, an oversized body, or a request that the caller's
+            Missing for an unknown path, an oversized body, or a request that the caller's
             role forbids. Then use the status.
         cause:
           type: string
@@ -2111,8 +2110,7 @@ components:
     Remedies:
       type: array
       description: >-
-        The commands that the texts of this object advise, where they stand in backticks. Missing if there are none,
-        and from hosts of 0.3.0 or older.
+        The commands that the texts of this object advise, where they stand in backticks. Missing if there are none.
       items:
         type: object
         required: [command]
@@ -2130,6 +2128,7 @@ components:
       required: [message]
       properties:
         message: {type: string}
+        reason: {$ref: '#/components/schemas/Reason'}
         remedies: {$ref: '#/components/schemas/Remedies'}
     KeysError:
       type: object
@@ -2139,6 +2138,7 @@ components:
         message: {type: string}
         cause: {type: string, description: Usually the key.}
         index: {type: integer}
+        reason: {$ref: '#/components/schemas/Reason'}
         remedies: {$ref: '#/components/schemas/Remedies'}
     Transaction:
       type: object
@@ -2820,7 +2820,7 @@ components:
           type: boolean
           description: >-
             No replica runs although one should. During a deploy, only if `message` names a problem. Never true for a
-            job. Older hosts omit it.
+            job.
         first_attempt_deadline_ms:
           type: integer
           description: Only while a one-time job is in its first attempt. The next deploy waits up to this long for it.

@@ -180,7 +180,7 @@ fn first_grant_opens_the_ports(hosts: &Hosts) {
     assert!(warnings.contains("host \"host2\": serves keys without"), "{warnings}");
     let line = "who=host action=access.grant object=\"ops role=admin fingerprint=";
     assert!(hosts.log(GATEWAY).contains(line));
-    assert_eq!(warnings.lines().count(), 3, "{warnings}");
+    assert_eq!(warnings.lines().count(), 2, "{warnings}");
     drop(other_program);
     expect_ports(hosts, 1, true);
     service("service update -d --publish-add 3377:80 web").assert_fails("has a grant");

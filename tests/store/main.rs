@@ -1,4 +1,4 @@
-//! Multi-process cluster tests: acknowledged writes survive when members are killed, paused, partitioned or lagging.
+//! Tests of the store's members: acknowledged writes survive when members are killed, paused, partitioned or lagging.
 #![allow(clippy::print_stdout, reason = "tests print their measurements")]
 #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
