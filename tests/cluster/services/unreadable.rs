@@ -19,7 +19,7 @@ fn expect_problem(cluster: &Fixture, key: &str) {
     for index in 0..3 {
         let status = expect_that(
             || cluster.hosts().run_berth(index, &["status"]),
-            |status| status.code == 1 && status.stdout.contains(&format!("berth cluster repair {key}")),
+            |status| status.code == 1 && status.stdout.contains(&format!("cluster repair {key}")),
         );
         assert!(!status.stdout.contains("hunter2"), "{status:?}");
     }

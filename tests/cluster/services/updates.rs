@@ -107,15 +107,16 @@ fn deploy_takes_the_last_build_before_its_host_has_reported_it() {
     let cluster = Fixture::start_berth();
     let request = |method: &str, key: &str, form: &str| cluster_key_request(cluster.hosts(), method, key, form);
     let reports = expect_that(
-        || request("GET", "status", "").json()["node"]["nodes"].take(),
+        || request("GET", "parts/status", "").json()["node"]["nodes"].take(),
         |reports| reports[2].is_object(),
     );
+
+    // A whole status counts in place of its parts. This one has no images.
     for report in reports.as_array().unwrap() {
         let host = report["key"].as_str().unwrap().rsplit('/').next().unwrap();
-        let outdated = report["value"].as_str().unwrap().replace("app:latest", "other:latest");
-        let form = format!("value={}", percent_encode(&outdated));
-        assert_eq!(request("PUT", &format!("status/{host}"), &form).status, 200);
+        assert_eq!(request("PUT", &format!("status/{host}"), "value={}").status, 201);
     }
+
     let task = cluster.run_service("web", 1, IDLE).remove(0);
     let running = cluster.docker_on(
         task.host.unwrap(),

@@ -28,7 +28,12 @@ remove_cgroups() {
 }
 
 set_up_machine() {
+    # The working directory may be below /run.
     mount -t tmpfs tmpfs /run
+    mkdir -p "$work"
+    mount --no-canonicalize --bind . "$work"
+    cd "$work"
+
     mount -t tmpfs tmpfs /var/lib
     mkdir /var/lib/berth
     mount --bind data /var/lib/berth

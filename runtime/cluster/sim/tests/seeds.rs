@@ -118,7 +118,7 @@ fn large_clusters_keep_the_invariants() {
 }
 
 /// Seeds known to expose each injected bug, which are tried first. If a simulator change invalidates one, the
-/// test searches for another and prints it.
+/// test searches for another, from `BERTH_SIM_FIRST` on, and prints it.
 const KNOWN_SEEDS: [(InjectedBug, u64); 9] = [
     (InjectedBug::Fence, 12),
     (InjectedBug::OwnLease, 75),
@@ -133,10 +133,11 @@ const KNOWN_SEEDS: [(InjectedBug, u64); 9] = [
 
 #[test]
 fn each_injected_bug_is_detected() {
+    let first = env_number("BERTH_SIM_FIRST").unwrap_or(0);
     let mut missed = Vec::new();
     for injected_bug in InjectedBug::ALL {
         let known = KNOWN_SEEDS.iter().filter(|(fault, _)| *fault == injected_bug);
-        let mut seeds = known.map(|(_, seed)| *seed).chain(0..MAX_SEEDS_PER_FAULT);
+        let mut seeds = known.map(|(_, seed)| *seed).chain(first..first + MAX_SEEDS_PER_FAULT);
         let found = seeds.find_map(|seed| {
             let baseline = Options {
                 seed,

@@ -14,7 +14,7 @@ use crate::plumbing::terminal::print_diagnostic;
 /// What the cluster says that a spec would do.
 #[derive(Debug, Default)]
 pub(super) struct Change {
-    action: DeployAction,
+    pub(super) action: DeployAction,
     /// See [`is_skipped`].
     pub(super) is_skipped: bool,
     /// The names of what differs.
