@@ -273,6 +273,7 @@ impl Shop {
     /// Restarts a host with `binary`. Waits until all list it as ready, with that version.
     fn install(&mut self, host: u8, binary: &Berth) {
         let version = version_of(binary);
+        let keeps_proxy = version == version_of(self.site.hosts().binary_of(host));
         self.site.hosts_mut().set_binary(binary);
 
         let (old_proxy, name) = (self.site.proxy_pid(host), format!("host{host}"));
@@ -288,7 +289,7 @@ impl Shop {
         }
         expect_that(
             || self.site.hosts().proxy_pids(host),
-            |pids| pids.len() == 1 && pids[0] != old_proxy,
+            |pids| pids.len() == 1 && (pids[0] == old_proxy) == keeps_proxy,
         );
     }
 
@@ -329,10 +330,9 @@ impl Shop {
         config["format"].as_u64().unwrap() <= MAX_PREVIOUS_HOST_FORMAT
     }
 
-    /// The cluster's version, if it has been raised.
-    fn cluster_version(&self) -> Option<String> {
+    fn cluster_version(&self) -> String {
         let response = cluster_key_request(self.site.hosts(), "GET", "version", "").json();
-        response["node"]["value"].as_str().map(str::to_owned)
+        response["node"]["value"].as_str().unwrap().to_owned()
     }
 
     /// Checks that a deploy is refused with these fragments, and changes nothing.
@@ -346,8 +346,10 @@ impl Shop {
         for fragment in fragments {
             output.assert_fails(fragment);
         }
+        let dry_run = self.project("refused").compose("up --dry-run");
+        assert!(dry_run.stderr.contains(fragments[0]), "{dry_run:?}");
         assert_eq!(specs(), before);
-        assert_eq!(self.cluster_version(), None);
+        assert_eq!(self.cluster_version(), "1");
     }
 
     /// Uses each command that needs no new cluster version, and leaves three workers.
@@ -516,13 +518,13 @@ fn previous_release_is_upgraded_without_losing_a_request_or_lookup() {
     // Until the first deploy, even the last host can go back.
     let steps = [(0, &newer), (2, &newer), (2, &older), (2, &newer)];
     shop.switch_under_load(&steps, "first", &writers);
-    assert_eq!(shop.cluster_version(), None);
+    assert_eq!(shop.cluster_version(), "1");
     assert_eq!(HOSTS.map(|host| shop.can_go_back(host)), [true; 3]);
 
     let before = shop.container_starts();
     shop.release_under_load("up -d", "first");
     assert_eq!(shop.container_starts(), before);
-    assert_eq!(shop.cluster_version().as_deref(), Some("2"));
+    assert_eq!(shop.cluster_version(), "2");
     expect_eq(|| HOSTS.map(|host| shop.can_go_back(host)), [false; 3]);
 
     shop.release_under_load("up -d", "second");

@@ -25,9 +25,6 @@ pub enum InjectedBug {
     Registrations,
     /// Injected bug: transactions do not check that the container's reported status is unchanged since it was read.
     Report,
-    /// Injected bug: a host's agent writes without checking the eviction record, which tells a host to remove
-    /// its instance of a container.
-    Eviction,
     /// Injected bug: the scheduler writes without checking that a host's operator settings (availability and
     /// labels) are unchanged.
     Settings,
@@ -40,7 +37,7 @@ pub enum InjectedBug {
 
 impl InjectedBug {
     /// All injected bugs.
-    pub const ALL: [Self; 11] = [
+    pub const ALL: [Self; 10] = [
         Self::Term,
         Self::Placement,
         Self::Fence,
@@ -48,7 +45,6 @@ impl InjectedBug {
         Self::Leases,
         Self::Registrations,
         Self::Report,
-        Self::Eviction,
         Self::Settings,
         Self::Keeper,
         Self::LeaseClock,
@@ -70,7 +66,6 @@ impl InjectedBug {
                 Self::Leases => is_scheduler && path.starts_with("/leases/"),
                 Self::Registrations => is_scheduler && path.starts_with("/registrations/"),
                 Self::Report => path.ends_with("/report"),
-                Self::Eviction => is_agent && path.starts_with("/evictions/"),
                 Self::Settings => path.starts_with("/settings/"),
                 Self::Keeper | Self::LeaseClock => false,
             }

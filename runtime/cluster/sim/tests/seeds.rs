@@ -119,13 +119,12 @@ fn large_clusters_keep_the_invariants() {
 
 /// Seeds known to expose each injected bug, which are tried first. If a simulator change invalidates one, the
 /// test searches for another, from `BERTH_SIM_FIRST` on, and prints it.
-const KNOWN_SEEDS: [(InjectedBug, u64); 9] = [
+const KNOWN_SEEDS: [(InjectedBug, u64); 8] = [
     (InjectedBug::Fence, 12),
     (InjectedBug::OwnLease, 75),
     (InjectedBug::Leases, 317),
     (InjectedBug::Registrations, 55),
     (InjectedBug::Report, 61),
-    (InjectedBug::Eviction, 188),
     (InjectedBug::Settings, 330),
     (InjectedBug::Keeper, 17),
     (InjectedBug::LeaseClock, 26),

@@ -3,8 +3,8 @@
 use super::cluster::{Cluster, HOST_LEASE_VALUE, named_request, request_preferring_host};
 use crate::tests::{container_id, host_id};
 use crate::{
-    Agent, Placement, ReconcileStep, RunState, Scheduler, force_remove_container, is_superseded, keys, may_run_on_host,
-    submit_create_request,
+    Agent, Eviction, Placement, ReconcileStep, RunState, Scheduler, force_remove_container, is_superseded, keys,
+    may_run_on_host, submit_create_request,
 };
 
 #[test]
@@ -84,6 +84,33 @@ fn evicted_instance_is_removed_before_its_name_is_reused() {
     cluster.stalled.clear();
     cluster.wait(0);
     assert_eq!(cluster.steps, ["a Remove old", "a Create new"]);
+}
+
+#[test]
+fn a_delayed_write_does_not_overrule_an_eviction() {
+    let evict = |cluster: &mut Cluster| {
+        let key = keys::eviction(&host_id("a"), &container_id("web"));
+        cluster.put_json(&key, &Eviction::default());
+    };
+    let lose_container = |cluster: &mut Cluster| {
+        let restore = cluster.backup();
+        cluster.run_container(&named_request("web"));
+        restore(cluster);
+    };
+
+    // The host is about to delete a finished eviction, or to write back a container that the store has lost.
+    let preparations: [fn(&mut Cluster); 2] = [evict, lose_container];
+    for prepare in preparations {
+        let mut cluster = Cluster::with_hosts(&["a"]);
+        prepare(&mut cluster);
+        let Some((_, ReconcileStep::Write(delayed))) = cluster.next_steps("a").into_iter().next() else {
+            panic!("no write");
+        };
+
+        evict(&mut cluster);
+
+        assert!(!cluster.write(&delayed));
+    }
 }
 
 #[test]
