@@ -46,8 +46,12 @@ fn containers_survive_loss_of_the_journal() {
         .to_owned();
     bench.engine.restart();
     assert_eq!(docker.ok(&["ps", "-aq"]), "");
-    let prune = docker.run(&["volume", "prune", "-f"]);
-    assert!(prune.stderr.contains("runs without a record"), "{}", prune.stderr);
+    docker.ok(&["volume", "create", "data"]);
+    for line in ["volume prune -f", "volume rm data", "image prune -af"] {
+        let removal = docker.run(&Vec::from_iter(line.split(' ')));
+        removal.assert_fails("runs without a record");
+    }
+    docker.ok(&["volume", "rm", "-f", "data"]);
     let process_name = || std::fs::read_to_string(format!("/proc/{pid}/comm")).unwrap_or_default();
     assert_eq!(process_name(), "sleep\n");
     // Stopping the engine does not kill containers that are missing from its journal (on-disk container

@@ -86,11 +86,18 @@ impl IgnoreRules {
     #[must_use]
     pub fn excludes(&self, path: &str) -> bool {
         let path = Vec::from_iter(path.split('/'));
+
+        // As in Docker, a rule that has decided about a directory also applies to its contents. So `!src` brings back
+        // nothing within `src` unless that was excluded itself.
+        let mut has_decided = vec![false; self.patterns.len()];
         let mut excluded = false;
-        for (is_exclusion, pattern) in &self.patterns {
-            // A rule that matches a directory also applies to its contents.
-            if *is_exclusion != excluded && (1..=path.len()).any(|end| path_matches(pattern, &path[..end])) {
-                excluded = *is_exclusion;
+        for end in 1..=path.len() {
+            excluded = false;
+            for ((is_exclusion, pattern), has_decided) in self.patterns.iter().zip(&mut has_decided) {
+                *has_decided = *has_decided || (*is_exclusion != excluded && path_matches(pattern, &path[..end]));
+                if *has_decided {
+                    excluded = *is_exclusion;
+                }
             }
         }
         excluded
@@ -132,7 +139,10 @@ fn across_directories(components: &[String]) -> Option<String> {
         "**" => name.clone(),
         name => name.replace("**", "*/**/"),
     });
-    Some(Vec::from_iter(spread).join("/"))
+    let spread = Vec::from_iter(spread).join("/");
+
+    // At the end of a rule it takes anything.
+    Some(spread.strip_suffix("/**/").unwrap_or(&spread).to_owned())
 }
 
 /// Splits a path into components, resolving `.` and `..`.
@@ -189,12 +199,31 @@ mod tests {
             ("src/**.env", "other/.env", false),
             ("a**/key", "a/x/key", true),
             ("a**", "b/a", false),
+            ("**.env**", "a/b/.env.prod", true),
+            ("**secret**", "a/b/secret.txt", true),
             ("*\n!**.js", "a/b.js", false),
         ] {
             assert_eq!(
                 IgnoreRules::parse(rule).unwrap().excludes(path),
                 expected,
                 "{rule} {path}"
+            );
+        }
+    }
+
+    #[test]
+    fn an_exception_brings_back_only_what_was_excluded_with_its_directory() {
+        for (rules, path, expected) in [
+            ("**/*.pem\n!a", "a/k.pem", true),
+            ("**/.env*\n!a/b", "a/b/.env.prod", true),
+            ("*\n!a", "a/k.pem", false),
+            ("*\n!a\n**/*.pem", "a/k.pem", true),
+            ("**/*.pem\n!a/k.pem", "a/k.pem", false),
+        ] {
+            assert_eq!(
+                IgnoreRules::parse(rules).unwrap().excludes(path),
+                expected,
+                "{rules} {path}"
             );
         }
     }

@@ -13,8 +13,11 @@ use tokio::time::timeout;
 
 use crate::{Options, is_valid_path};
 
-/// Size limit of the HTTP status line, with the interim responses before it. A longer one is cut.
+/// Size limit of the HTTP status line. A longer one is cut.
 const MAX_STATUS_LINE_BYTES: usize = 4096;
+
+/// Size limit of the interim responses before that line. Beyond it, the probe fails.
+const MAX_INTERIM_BYTES: u64 = 64 << 10;
 
 /// Maximum bytes of an HTTP probe's response to read and discard after the status line, so that the server
 /// can close cleanly.
@@ -127,9 +130,10 @@ async fn send(
 
 /// The status line of the final response. Interim ones, such as 103 Early Hints, say nothing about health.
 async fn read_status_line(stream: impl AsyncRead + Unpin) -> io::Result<String> {
-    let mut lines = BufReader::new(stream.take(MAX_STATUS_LINE_BYTES as u64)).split(b'\n');
+    let mut lines = BufReader::new(stream.take(MAX_INTERIM_BYTES)).split(b'\n');
     let mut is_within_interim = false;
-    while let Some(line) = lines.next_segment().await? {
+    while let Some(mut line) = lines.next_segment().await? {
+        line.truncate(MAX_STATUS_LINE_BYTES);
         let line = String::from_utf8_lossy(&line).trim().replace(char::is_control, " ");
         if is_within_interim {
             is_within_interim = !line.is_empty();

@@ -16,9 +16,8 @@ pub(crate) struct LocalClock {
 impl LocalClock {
     /// Uses `TZ`, or else the system's zone. As in the C library, a zone that cannot be read is UTC.
     pub(crate) fn of_reader() -> Self {
-        let setting = std::env::var("TZ").unwrap_or_else(|_| "/etc/localtime".to_owned());
         Self {
-            zone: find_zone(&setting).unwrap_or(TimeZone::UTC),
+            zone: TimeZone::try_system().unwrap_or(TimeZone::UTC),
             now: now_unix_seconds(),
         }
     }
@@ -53,15 +52,6 @@ impl LocalClock {
     }
 }
 
-/// The zone of a value of `TZ`: a file, a name or a POSIX rule.
-fn find_zone(setting: &str) -> Option<TimeZone> {
-    let name = setting.strip_prefix(':').unwrap_or(setting);
-    if name.starts_with('/') {
-        return TimeZone::tzif(name, &std::fs::read(name).ok()?).ok();
-    }
-    TimeZone::get(name).or_else(|_| TimeZone::posix(name)).ok()
-}
-
 #[cfg(test)]
 mod tests {
     use jiff::Timestamp;
@@ -71,9 +61,12 @@ mod tests {
     #[test]
     fn days_and_summer_time_are_the_readers() {
         let seconds = |time: &str| time.parse::<Timestamp>().unwrap().as_second();
-        for setting in ["CET-1CEST,M3.5.0,M10.5.0/3", "Europe/Berlin", ":Europe/Berlin"] {
+        for zone in [
+            TimeZone::posix("CET-1CEST,M3.5.0,M10.5.0/3"),
+            TimeZone::get("Europe/Berlin"),
+        ] {
             let clock = LocalClock {
-                zone: find_zone(setting).unwrap(),
+                zone: zone.unwrap(),
                 now: seconds("2027-03-28T12:00Z"),
             };
 

@@ -200,10 +200,10 @@ pub enum Failure {
     #[error("{}", prune_unconfirmed(kind, name).text())]
     PruneUnconfirmed { kind: &'static str, name: String },
     #[error(
-        "no volume was pruned, because container {container:.12} runs without a record and may use any of them: \
-         bring back the engine's journal and restart berth, or kill the process that berth's log names"
+        "nothing was removed, because container {container:.12} runs without a record and may use it: \
+         bring back the engine's journal and restart berth, or kill -9 the process that berth's log names"
     )]
-    PruneBesideOrphan { container: String },
+    RemovalBesideOrphan { container: String },
     #[error("volume {name} is moving {} another host", if *is_incoming { "from" } else { "to" })]
     VolumeMoving { name: String, is_incoming: bool },
     #[error("{}", volume_moved(name, old_copy).text())]
@@ -328,7 +328,7 @@ impl Fragment for Failure {
             | Self::Plan(..)
             | Self::Record(..)
             | Self::Io(..)
-            | Self::PruneBesideOrphan { .. }
+            | Self::RemovalBesideOrphan { .. }
             | Self::Stopping => self.to_string().into(),
         }
     }

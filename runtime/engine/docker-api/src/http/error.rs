@@ -145,7 +145,7 @@ fn engine_error_status(failure: &EngineFailure) -> StatusCode {
         EngineFailure::Stopping
         | EngineFailure::TooManyExecs(_)
         | EngineFailure::OwnerUnknown { .. }
-        | EngineFailure::PruneBesideOrphan { .. }
+        | EngineFailure::RemovalBesideOrphan { .. }
         | EngineFailure::PruneUnconfirmed { .. } => StatusCode::SERVICE_UNAVAILABLE,
     }
 }

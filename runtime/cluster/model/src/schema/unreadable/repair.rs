@@ -1,5 +1,6 @@
 //! Replaces or deletes an unreadable document, on an operator's order.
 
+use berth_wire::ids::HostId;
 use berth_wire::transaction::{Transaction, Write};
 use serde_json::Value;
 
@@ -9,16 +10,10 @@ use crate::schema::{CommandError, State, TransactionBuilder, keys, to_json};
 
 /// A transaction has 100 conditions and writes. Further hosts write back too, but nothing waits for them.
 const MAX_AWAITED_HOSTS: usize = 95;
+/// A host that has not written back by then has probably died, and its mark would hold up its failover.
+const MARK_TTL_SECONDS: u64 = 30;
 
 impl UnreadableDocument {
-    /// Whether the hosts that run what it describes have a copy.
-    fn is_written_back(&self) -> bool {
-        matches!(
-            self.key().kind,
-            "services" | "service-revisions" | "tasks" | "secret-data" | "containers"
-        )
-    }
-
     /// Whether `text` is the document of another key of this kind.
     fn has_other_id(&self, text: &str) -> bool {
         let Key { kind, id, .. } = self.key();
@@ -53,9 +48,7 @@ impl State {
                 Some(directory) => writes.delete_directory(directory),
                 None => writes.delete(key),
             };
-            if document.is_written_back() {
-                self.await_write_back(&mut writes);
-            }
+            self.await_write_back(document.key(), &mut writes);
             return Ok(writes.build());
         };
 
@@ -97,12 +90,30 @@ impl State {
         Ok(writes.build())
     }
 
-    /// A deletion loses a document as the restore of a backup does. So the hosts get the same mark, and the scheduler
-    /// replaces nothing until they have written back what they have.
-    fn await_write_back(&self, writes: &mut TransactionBuilder) {
-        let ready = self.hosts.keys().filter(|host| self.is_host_ready(host));
-        for host in ready.take(MAX_AWAITED_HOSTS) {
-            writes.set(keys::document_key("restored", host), &true);
+    /// A deletion loses a document as the restore of a backup does. So the hosts with a copy get the same mark, and
+    /// the scheduler replaces nothing until they have written back what they have.
+    fn await_write_back(&self, key: Key<'_>, writes: &mut TransactionBuilder) {
+        let awaited = self
+            .hosts
+            .keys()
+            .filter(|host| self.is_host_ready(host) && self.may_have_copy(host, key));
+        for host in awaited.take(MAX_AWAITED_HOSTS) {
+            writes.set_with_ttl(keys::document_key("restored", host), &true, MARK_TTL_SECONDS);
+        }
+    }
+
+    /// Whether the host may run what the document with this key describes.
+    fn may_have_copy(&self, host: &HostId, key: Key<'_>) -> bool {
+        let mut tasks = self.services.tasks_on(host).map(|stored| stored.task);
+        match (key.kind, key.document) {
+            ("services", _) => tasks.any(|task| task.service.as_str() == key.id),
+            ("service-revisions", _) => tasks.any(|task| task.revision == key.id),
+            ("tasks", "task") | ("containers", "request" | "place" | "report") => {
+                // Its host may not have reported it yet.
+                let lists_it = |host: &HostId| self.containers_listed_on(host).any(|row| row.id == key.id);
+                lists_it(host) || !self.hosts.keys().any(lists_it)
+            }
+            _ => false,
         }
     }
 }

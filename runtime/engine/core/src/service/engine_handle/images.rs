@@ -326,6 +326,8 @@ impl Images<'_> {
         mut candidates: Vec<Image>,
         owners: &Owners,
     ) -> Result<(Vec<RemovedImageItem>, u64), Failure> {
+        self.0.require_known_users().await?;
+
         let used = self.users(owners).await?;
         candidates.retain(|image| !used.contains_key(&image.id));
         let candidates = unowned("image", candidates, owners, |image| image.id.as_str())?;

@@ -13,6 +13,14 @@ impl EngineHandle {
             None => Box::new(|_: &str| None),
         }
     }
+
+    /// Fails while a container runs without a record, since it may use any volume or image.
+    pub(super) async fn require_known_users(&self) -> Result<(), Failure> {
+        match self.running_orphan().await {
+            Some(container) => Err(Failure::RemovalBesideOrphan { container }),
+            None => Ok(()),
+        }
+    }
 }
 
 /// Checks a removal by name against the owner that it must respect.

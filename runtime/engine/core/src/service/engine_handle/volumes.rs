@@ -96,6 +96,9 @@ impl Volumes<'_> {
             }
         };
         check_removal("volume", name, owner)?;
+        if !force {
+            self.0.require_known_users().await?;
+        }
 
         self.remove_unused(name).await
     }
@@ -127,9 +130,7 @@ impl Volumes<'_> {
     /// # Errors
     /// If the engine is shutting down, or cannot find out what services own or containers use.
     pub async fn prune(self, should_prune: impl Fn(&Volume) -> bool + Send) -> Result<(Vec<String>, u64), Failure> {
-        if let Some(container) = self.0.running_orphan().await {
-            return Err(Failure::PruneBesideOrphan { container });
-        }
+        self.0.require_known_users().await?;
 
         let owners = self.owners().await;
         // While holding the lock, only rename the volumes' directories; their files are deleted after the
