@@ -372,7 +372,11 @@ fn a_full_disk_is_sent_and_remembered_although_the_store_takes_no_writes() {
         entries.any(|entry| entry["problem"] == "disk_full").then_some(())
     });
 
+    // The store may have taken a last status with the full disk. Without a change, the next one is 30 s away.
     hosts.set_free_space(0, 4_000);
+    until("a new volume", TIMEOUT, || {
+        (hosts.run_berth(0, &["volume", "create", "change"]).code == 0).then_some(())
+    });
     receiver.expect("ended", "disk_full");
 }
 
