@@ -1,4 +1,4 @@
-//! A `berth` client works only with hosts of its own release, and is told so before it changes anything.
+//! A `berth` client works only with hosts of its own release, and gets an error before it changes anything.
 
 use std::fs;
 

@@ -1,4 +1,4 @@
-//! A service whose document is unreadable loses nothing, and goes on once that is mended or deleted.
+//! A service whose document is unreadable loses nothing, and resumes once that is repaired or deleted.
 
 use super::*;
 use crate::join::cluster_key_request;

@@ -265,7 +265,7 @@ impl Router {
 
             pipelined = head.prepare_keep_alive(&mut client).await?;
             let served = match caller {
-                // The engine words the refusal.
+                // The engine words the error.
                 _ if self.refuses_client(&head) => {
                     let route = self.forward_locally(&head);
                     boxed(self.dispatch(&head, &mut client, Ok(route))).await

@@ -165,8 +165,12 @@ pub(crate) async fn serve(api: Arc<Api>, request: Request<Body>) -> Result<Respo
     let is_head = request.method() == Method::HEAD;
 
     let person = request.extensions().get::<FromPerson>().cloned();
-    let result = match (own_client::refusal(&api, &request), person, request.extensions().get()) {
-        (Some(refusal), ..) => Err(refusal),
+    let result = match (
+        own_client::release_error(&api, &request),
+        person,
+        request.extensions().get(),
+    ) {
+        (Some(error), ..) => Err(error),
         (None, Some(caller), _) => people::serve(&api, &caller, request).await,
         (None, None, Some(ForCluster)) => cluster_port::proxy(&api, request).await,
         (None, None, None) => route(api, request).await,

@@ -46,7 +46,7 @@ pub async fn check_running_peers(
         return Ok(());
     }
 
-    // Without its certificates this host can ask nobody, and the rest of its start says what is wrong with them.
+    // Without its certificates this host cannot ask its peers, and the rest of its start says what is wrong with them.
     let dir = ClusterDir::in_data_dir(data_dir);
     let (Ok(transport), Ok(fingerprint)) = (PeerTransport::open(dir.clone()), fingerprint(&dir)) else {
         return Ok(());

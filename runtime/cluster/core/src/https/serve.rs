@@ -64,6 +64,7 @@ impl HttpsAgent {
         // Before the engine has read its network, every endpoint would seem gone.
         let mut networks = self.network.watch().await;
         let mut is_removed = false;
+
         loop {
             networks.mark_unchanged();
             keys.mark_unchanged();
@@ -81,6 +82,7 @@ impl HttpsAgent {
                 }
                 Some(_) | None => {}
             }
+
             tokio::select! {
                 _ = routes.changed() => {}
                 _ = keys.changed(), if has_routes => {}

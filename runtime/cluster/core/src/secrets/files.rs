@@ -69,6 +69,7 @@ impl TaskFiles {
         if files.is_empty() {
             return Ok(());
         }
+
         let wanted: Vec<_> = files
             .iter()
             .map(|file| (file.secret.as_str(), file.version.as_str()))
@@ -81,6 +82,7 @@ impl TaskFiles {
                 data.ok_or_else(|| unreadable_error(state, file))?,
             ));
         }
+
         let written = self.change(task, move |root, directory| {
             ensure_mounted(root)?;
             write_files(directory, &contents)

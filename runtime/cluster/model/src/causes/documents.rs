@@ -6,7 +6,7 @@ causes! {
     /// Why a command fails because of an unreadable document. `name` is its key below the cluster's directory.
     DocumentCause {
         DependsOnUnreadable { name: String, error: String } => (
-            "this depends on the cluster's document {name}, which is unreadable ({error}). Mend or delete that: {}",
+            "this depends on the cluster's document {name}, which is unreadable ({error}). Repair or delete that: {}",
             show_document(name)
         ),
         NoSuchUnreadable { name: String } => (

@@ -1,5 +1,5 @@
 //! Documents that exist, but cannot be parsed. Unreadable is not absent: whatever depends on one is *held*, so it keeps
-//! running as it is, and nobody changes or removes it. [`holds`] says what depends on what.
+//! running as it is, and is neither changed nor removed. [`holds`] says what depends on what.
 //!
 //! A host that has read an earlier version of the document keeps that in its state. One that has started since has
 //! none, so each rule must hold either way.
@@ -129,7 +129,7 @@ impl UnreadableDocument {
         Key::parse(&self.name)
     }
 
-    /// Whether its writer derives all of it from elsewhere, and so mends it by writing it again.
+    /// Whether its writer derives all of it from elsewhere, and so repairs it by writing it again.
     fn is_rewritten(&self) -> bool {
         matches!(self.key().kind, "hosts" | "status" | "balancers" | "scheduler")
     }
@@ -182,7 +182,7 @@ impl State {
         self.version += 1;
     }
 
-    /// Forgets the unreadable documents at and below `name`, which has been mended or deleted.
+    /// Forgets the unreadable documents at and below `name`, which has been repaired or deleted.
     pub(super) fn forget_unreadable(&mut self, name: &str) {
         let names = Vec::from_iter(self.unreadable_within(name).map(|document| document.name.clone()));
         for name in names {

@@ -21,7 +21,7 @@ const OWN_PROGRAM: &str = "/proc/self/exe";
 const CHUNK_BYTES: usize = 256 << 10;
 
 /// The error for a request that this host does not take from its client.
-pub(super) fn refusal(api: &Api, request: &Request<Body>) -> Option<Failure> {
+pub(super) fn release_error(api: &Api, request: &Request<Body>) -> Option<Failure> {
     let header = |name: HeaderName| request.headers().get(name).map_or(&[][..], HeaderValue::as_bytes);
     let host = api.identity.version.as_str();
     let method = request.method().as_str();

@@ -46,7 +46,7 @@ pub(super) async fn list(engine: &EngineClient, output: Output) -> Outcome {
     Ok(0)
 }
 
-/// Only the text goes to standard output, so that it can be saved, mended and passed to `--from`.
+/// Only the text goes to standard output, so that it can be saved, edited and passed to `--from`.
 pub(super) async fn show(engine: &EngineClient, key: &str, output: Output) -> Outcome {
     let document: Unreadable = documents::get(engine, &path_of(key)).await?;
     if output == Output::Json {
@@ -57,7 +57,7 @@ pub(super) async fn show(engine: &EngineClient, key: &str, output: Output) -> Ou
     print_line(&document.text.unwrap_or_default())?;
     let repair = || Remedy::new("berth cluster repair").arg(key);
     eprint_message(message!(
-        "document {key}: {}. Save and mend its text, and put that back: {}. Or delete it: {}",
+        "document {key}: {}. Save and edit its text, and put that back: {}. Or delete it: {}",
         document.error,
         repair().arg("--from").arg("FILE"),
         repair().arg("--delete")

@@ -49,17 +49,20 @@ impl State {
         let [kind, id, part] = [(); 3].map(|()| segments.next().unwrap_or_default());
         let part = in_parts.and(Some(part));
         let change = KeyChange { id, part, text, index };
+
         if kind == StoredStatus::KIND
             && let Some(stored) = self.layout.status.apply(change)?
         {
             return Ok(self.set_status(HostId::new(id), stored.document().map(|status| status.value)));
         }
+
         if kind == Balancer::KIND
             && let Some(stored) = self.layout.balancers.apply(change)?
         {
             insert_or_remove(&mut self.network.balancers, ServiceId::new(id), stored.document());
             return Ok(true);
         }
+
         if kind == SlotVolumes::KIND
             && let Some(stored) = self.layout.slot_volumes.apply(change)?
         {
