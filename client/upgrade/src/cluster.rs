@@ -54,6 +54,15 @@ pub fn host_attributes() -> impl Iterator<Item = (String, String)> {
     ATTRIBUTES.into_iter().map(|name| (name.to_owned(), "1".to_owned()))
 }
 
+/// The name that a problem's record must get; `None` if it has it. 0.4.0 has kept several kinds of a subject's problems
+/// under the name of one. Names are `KIND.HASH`, and `expected` follows from the record's content. Its subject may be
+/// cut, so the hash is taken from the stored name.
+#[must_use]
+pub fn refiled_problem_record(stored: &str, expected: &str) -> Option<String> {
+    let ((kind, hash), (own_kind, _)) = stored.split_once('.').zip(expected.split_once('.'))?;
+    (kind != own_kind).then(|| format!("{own_kind}.{hash}"))
+}
+
 /// The format of `host.json` in a cluster of this version. No release starts with a higher format than it knows, and
 /// 0.4.0 knows 10. The fields are the same in all formats.
 #[must_use]

@@ -1,13 +1,17 @@
 //! The documents of `/berth/alerts`, and the messages that receivers get.
 
 mod formats;
+mod judge;
+mod record;
 
 use serde::{Deserialize, Serialize};
 
 use crate::clock::{MINUTE_FORMAT, at_second};
-use crate::problems::{Problem, ProblemKind, Severity};
+use crate::problems::{Problem, Severity};
 
 pub use formats::{AlertFormat, Post};
+pub use judge::{Judge, Timing, is_sent_at_once};
+pub use record::{Notice, ProblemRecord, abridge};
 
 /// The route that takes an [`AlertSettingRequest`] and returns an [`AlertStatus`].
 pub const ALERTS_PATH: &str = "/berth/alerts";
@@ -15,8 +19,6 @@ pub const ALERTS_PATH: &str = "/berth/alerts";
 pub const ALERT_DELAY_SECS: i64 = 30;
 /// An end is sent once the problem has stayed away for this many seconds, so that one which flaps is sent once.
 pub const QUIET_SECS: i64 = 300;
-/// The spells of a problem that flaps add up to its delay, except those shorter than this many seconds.
-pub const MIN_SPELL_SECS: i64 = 10;
 /// Discord's "Execute Webhook" takes 2000 characters, which it counts in UTF-16. Telegram's `sendMessage` takes 4096,
 /// and Slack and Mattermost more. A longer text loses its details and remedies, and then its last problems.
 const MAX_TEXT_UNITS: usize = 1_900;
@@ -24,16 +26,6 @@ const MAX_TEXT_UNITS: usize = 1_900;
 const MAX_TEXT_LINES: usize = 100;
 /// A longer line of a text is cut.
 const MAX_LINE_CHARS: usize = 300;
-
-/// Whether a wait would add nothing: a failed job or deploy is an event, and the failures of a crash loop
-/// [span](crate::crashes) the delay already.
-#[must_use]
-pub fn is_sent_at_once(kind: ProblemKind) -> bool {
-    matches!(
-        kind,
-        ProblemKind::JobFailed | ProblemKind::CrashLoop | ProblemKind::DeployFailed
-    )
-}
 
 /// A change of the setting. A missing field stays as it is, and an empty URL is unset. It is not `Debug`, since the
 /// URLs are secrets.
@@ -95,7 +87,7 @@ pub struct ReceiverStatus {
 pub enum AlertEvent {
     /// It has begun.
     Began,
-    /// It was sent as a warning, and is serious now.
+    /// It was sent as a warning and is serious now, or it has taken down more.
     Worsened,
     /// It is over.
     Ended,
@@ -280,6 +272,7 @@ fn harmless_word(word: &str) -> String {
 mod tests {
     use super::*;
     use crate::message::Remedy;
+    use crate::problems::ProblemKind;
     use crate::problems::{Subject, SubjectKind};
 
     fn entry(name: &str, cause: &str) -> AlertEntry {

@@ -1,6 +1,8 @@
 //! The list of what needs a person. `berth status`, `berth why`, the web UI, alerts and metrics render it, and judge
 //! nothing themselves.
 
+use std::collections::BTreeSet;
+
 use serde::{Deserialize, Serialize};
 
 use crate::message::Remedy;
@@ -148,6 +150,10 @@ pub struct Problem {
     /// What suffers from it and so has no problem of its own, such as the services of a lost host.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub affected: Vec<Subject>,
+    /// Names for what is worth an alert of its own while the problem lasts: the deploy that has failed, or the
+    /// services that a lost host takes down.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub incidents: BTreeSet<String>,
     /// The container whose log may explain it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub log: Option<LogSource>,
@@ -238,6 +244,7 @@ impl Problem {
             details: Vec::new(),
             remedies: Vec::new(),
             affected: Vec::new(),
+            incidents: BTreeSet::new(),
             log: None,
         }
     }

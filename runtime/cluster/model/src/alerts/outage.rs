@@ -174,12 +174,8 @@ impl Outage {
                 ..ProblemRecord::clone(stored)
             },
             None => ProblemRecord {
-                problem: self.problem.clone(),
                 ended: Some(now),
-                waits_since: self.began,
-                lasted: 0,
-                eased: None,
-                notice,
+                ..ProblemRecord::new(self.problem.clone(), self.began, notice)
             },
         };
         let mut writes = TransactionBuilder::default();

@@ -1,16 +1,15 @@
-//! Keeps a record of each problem, and queues the messages about them.
-//!
-//! Each kind of problem of each subject has its own record. It is sent once, again if it turns from a warning into
-//! serious, and then its end.
+//! Keeps a record of each kind of problem of each subject in the store, and queues the messages that the [`Judge`]
+//! finds due.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use berth_wire::alerts::{Alert, AlertEntry, AlertEvent, MIN_SPELL_SECS, is_sent_at_once};
+use berth_upgrade::cluster::refiled_problem_record;
+use berth_wire::alerts::{Alert, AlertEvent, Judge};
 use berth_wire::ids::HostId;
 use berth_wire::problems::{Problem, ProblemKind, ProblemList, Severity};
 use berth_wire::transaction::Transaction;
 
-use super::{Notice, ProblemRecord, Timing, abridge, record_name, recording_host};
+use super::{Notice, ProblemRecord, Timing, record_name, recording_host};
 use crate::schema::alerts::{message_key, record_key};
 use crate::schema::{State, TransactionBuilder, keys};
 
@@ -26,8 +25,6 @@ const MAX_RECORDS_PER_WRITE: usize = 45;
 const GATHER_SECS: i64 = 2;
 /// For this many seconds, a host that has taken over ends no problem that it has not seen: its list may still lack it.
 const TAKEOVER_SECS: i64 = 10;
-/// A host has been silent for at least this many seconds when its lease expires.
-const SILENCE_BEFORE_LOSS_SECS: i64 = 6;
 
 /// One host's part in recording. It writes only while that is the [`recording_host`].
 #[derive(Debug, Clone)]
@@ -56,10 +53,8 @@ struct Pass<'a> {
     list: &'a ProblemList,
     /// The listed problems, by the names of their records.
     listed: BTreeMap<String, &'a Problem>,
-    timing: Timing,
+    judge: Judge,
     now: i64,
-    /// The earliest time at which the same inputs lead to another decision.
-    wakeup: Option<i64>,
 }
 
 /// New versions of records, by name; `None` deletes one.
@@ -105,9 +100,8 @@ impl Recorder {
                     .iter()
                     .map(|one| (record_name(one.kind, &one.subject), one)),
             ),
-            timing: self.timing,
+            judge: Judge::new(self.timing, state.alerts.is_on(), now),
             now,
-            wakeup: None,
         };
 
         let mut writes = TransactionBuilder::default();
@@ -121,7 +115,7 @@ impl Recorder {
             writes.replace(record_key(name), state.alerts.records.get(name), record.as_ref());
         }
 
-        self.wakeup = pass.wakeup;
+        self.wakeup = pass.judge.next_wakeup();
         writes.if_key_unchanged(keys::active_scheduler(), state.scheduler.as_ref());
         writes.build_unless_empty()
     }
@@ -131,11 +125,9 @@ impl Recorder {
 fn refile_record(state: &State) -> Option<Edits> {
     let records = &state.alerts.records;
     let (name, own_name, record) = records.iter().find_map(|(name, record)| {
-        // The stored subject may be cut, so its hash is taken from the name.
         let expected = record_name(record.problem.kind, &record.problem.subject);
-        let ((kind, hash), (own_kind, _)) = name.split_once('.').zip(expected.split_once('.'))?;
-        let is_misfiled = kind != own_kind && record.problem.kind != ProblemKind::Unknown;
-        is_misfiled.then(|| (name, format!("{own_kind}.{hash}"), record))
+        let own_name = refiled_problem_record(name, &expected)?;
+        (record.problem.kind != ProblemKind::Unknown).then_some((name, own_name, record))
     })?;
 
     let mut edits = Edits::from([(name.clone(), None)]);
@@ -145,22 +137,7 @@ fn refile_record(state: &State) -> Option<Edits> {
     Some(edits)
 }
 
-/// Gives the record its problem's severity. The cause alone is no reason for a write, since it may count restarts.
-fn adopt(record: &mut ProblemRecord, problem: &Problem) {
-    if record.problem.severity != problem.severity {
-        record.problem = abridge(problem, record.problem.since);
-    }
-}
-
 impl Pass<'_> {
-    /// Whether `time` has come. If not, it becomes a wakeup.
-    fn has_reached(&mut self, time: i64) -> bool {
-        if time > self.now {
-            self.wakeup = Some(self.wakeup.map_or(time, |wakeup| wakeup.min(time)));
-        }
-        time <= self.now
-    }
-
     fn update_records(&mut self, term: &mut Term) -> Edits {
         let records = &self.state.alerts.records;
         let mut edits = Edits::new();
@@ -185,7 +162,7 @@ impl Pass<'_> {
                 Severity::Warning => MAX_RECORDS_FOR_WARNINGS,
             };
             if count < limit {
-                edits.insert(name.clone(), Some(self.begin(problem)));
+                edits.insert(name.clone(), Some(self.judge.begin(problem)));
                 count += 1;
             } else {
                 omitted += 1;
@@ -195,148 +172,28 @@ impl Pass<'_> {
         edits
     }
 
-    fn begin(&self, problem: &Problem) -> ProblemRecord {
-        // The wait ignores `since`, which may be old although the problem is listed only for a moment.
-        let is_loss = problem.kind == ProblemKind::HostLost;
-        let unnoticed = if is_loss { SILENCE_BEFORE_LOSS_SECS } else { 0 };
-        let is_owed = is_sent_at_once(problem.kind) && self.state.alerts.is_on();
-        ProblemRecord {
-            problem: abridge(problem, Some(problem.since.unwrap_or(self.now).min(self.now))),
-            ended: None,
-            waits_since: self.now - unnoticed,
-            lasted: 0,
-            eased: None,
-            notice: if is_owed { Notice::Owed } else { Notice::Unsent },
-        }
-    }
-
     /// The record as it should be; `None` if it should go.
-    fn update_record(&mut self, name: &str, mut record: ProblemRecord, term: &Term) -> Option<ProblemRecord> {
-        // A clock that was set back must not hold an alert until it has caught up.
-        record.waits_since = record.waits_since.min(self.now);
-        record.ended = record.ended.map(|ended| ended.min(self.now));
-        record.eased = record.eased.map(|eased| eased.min(self.now));
-        let is_withdrawn = record.notice == Notice::Owed && !self.may_send(record.problem.kind);
-        if is_withdrawn || !self.state.alerts.is_on() {
-            record.notice = Notice::Unsent;
+    fn update_record(&mut self, name: &str, record: ProblemRecord, term: &Term) -> Option<ProblemRecord> {
+        if let Some(problem) = self.listed.get(name) {
+            return Some(self.judge.follow(record, problem));
         }
 
-        match (self.listed.get(name).copied(), record.ended) {
-            (Some(problem), _) => return Some(self.update_listed(record, problem)),
-            (None, None) if record.notice != Notice::Unsent && self.list.implies(&record.problem) => {}
-            (None, None) if term.seen.contains(name) => {
-                self.end_spell(&mut record);
-                record.ended = Some(self.now);
-            }
-            (None, None) => record.ended = self.has_reached(term.began + TAKEOVER_SECS).then_some(self.now),
-            (None, Some(ended)) if record.notice == Notice::Unsent => {
-                let is_crowded = self.state.alerts.records.len() >= MAX_RECORDS_FOR_WARNINGS;
-                if is_crowded || self.has_reached(ended + self.timing.quiet) {
-                    return None;
-                }
-            }
-            (None, Some(_)) => {}
-        }
-        Some(record)
-    }
-
-    fn update_listed(&mut self, mut record: ProblemRecord, problem: &Problem) -> ProblemRecord {
-        if let Some(ended) = record.ended {
-            let earliest = record.problem.since.map(|last_spell| last_spell + 1);
-            record = ProblemRecord {
-                lasted: record.lasted,
-                notice: record.notice,
-                ..self.begin(problem)
-            };
-            // The timeline tells a problem's spells apart by their beginnings.
-            if record.problem.since < Some(ended) {
-                record.problem.since = Some(self.now);
-            }
-            record.problem.since = record.problem.since.max(earliest);
-        }
-
-        match problem.severity {
-            Severity::Serious => self.follow_serious(&mut record, problem),
-            Severity::Warning => self.follow_warning(&mut record, problem),
-        }
-
-        let is_unknown_to_receiver = matches!(record.notice, Notice::Unsent | Notice::Restored);
-        if is_unknown_to_receiver && self.may_send(problem.kind) && self.has_waited(&record, problem) {
-            record.notice = Notice::Owed;
-        }
-        record
-    }
-
-    /// Adds the current spell to those that count towards the next message. After a first one, only serious spells do.
-    fn end_spell(&self, record: &mut ProblemRecord) {
-        let is_serious = record.problem.severity == Severity::Serious && record.eased.is_none();
-        let spell = self.now - record.waits_since;
-        if spell >= MIN_SPELL_SECS && (is_serious || record.notice == Notice::Unsent) {
-            record.lasted += spell;
-        }
-    }
-
-    fn follow_serious(&self, record: &mut ProblemRecord, problem: &Problem) {
-        let was_warning = record.eased.take().is_some() || record.problem.severity == Severity::Warning;
-        if was_warning && matches!(record.notice, Notice::Sent(_)) {
-            record.waits_since = self.now;
-        }
-        adopt(record, problem);
-    }
-
-    /// A serious problem stays that for the quiet time, so that one which wavers is sent once, and the last steps of a
-    /// recovery do not replace its words.
-    fn follow_warning(&mut self, record: &mut ProblemRecord, problem: &Problem) {
-        let was_sent_as_serious = record.notice == Notice::Sent(Severity::Serious);
-        if record.problem.severity == Severity::Serious || was_sent_as_serious {
-            if record.notice == Notice::Sent(Severity::Warning) {
-                self.end_spell(record);
-            }
-            let eased = *record.eased.get_or_insert(self.now);
-            if !self.has_reached(eased + self.timing.quiet) {
-                return;
-            }
-            record.lasted = 0;
-        }
-
-        if was_sent_as_serious {
-            record.notice = Notice::Sent(Severity::Warning);
-        }
-        record.eased = None;
-        adopt(record, problem);
-    }
-
-    /// Whether the receiver should learn that a problem of this kind has begun.
-    fn may_send(&self, kind: ProblemKind) -> bool {
-        // A message that says that alerts do not arrive is refuted by its arrival.
-        self.state.alerts.is_on() && kind != ProblemKind::AlertsFailing
-    }
-
-    fn has_waited(&mut self, record: &ProblemRecord, problem: &Problem) -> bool {
-        is_sent_at_once(problem.kind) || self.has_reached(record.waits_since + self.timing.delay - record.lasted)
-    }
-
-    /// What the receiver should learn of the record now.
-    fn due_event(&mut self, name: &str, record: &ProblemRecord) -> Option<AlertEvent> {
-        match (record.notice, record.ended) {
-            (Notice::Unsent, _) | (Notice::Restored, None) => None,
-            (Notice::Owed, _) => Some(AlertEvent::Began),
-            (Notice::Sent(sent), None) => {
-                let problem = self.listed.get(name).copied()?;
-                (problem.severity > sent && self.has_waited(record, problem)).then_some(AlertEvent::Worsened)
-            }
-            (Notice::Sent(_) | Notice::Restored, Some(ended)) => {
-                self.has_reached(ended + self.timing.quiet).then_some(AlertEvent::Ended)
-            }
-        }
+        let is_over_at = (!term.seen.contains(name)).then_some(term.began + TAKEOVER_SECS);
+        let is_crowded = self.state.alerts.records.len() >= MAX_RECORDS_FOR_WARNINGS;
+        let has_ended = record.ended.is_some();
+        let record = self.judge.follow_unlisted(record, self.list, is_over_at)?;
+        let is_expendable = has_ended && record.notice == Notice::Unsent;
+        (!(is_crowded && is_expendable)).then_some(record)
     }
 
     /// The next message, once it is due and the queue has space. `edits` gets what it does to the records.
     fn compose(&mut self, term: &mut Term, edits: &mut Edits) -> Option<Alert> {
         let alerts = &self.state.alerts;
-        let records = alerts.records.iter();
-        let mut due =
-            Vec::from_iter(records.filter_map(|(name, record)| Some((name, record, self.due_event(name, record)?))));
+        let mut due = Vec::new();
+        for (name, record) in &alerts.records {
+            let event = self.judge.due_event(record, self.listed.get(name).copied());
+            due.extend(event.map(|event| (name, record, event)));
+        }
         if due.is_empty() {
             // The count is kept until its message is known to be queued.
             if term.due_since.take().is_some() {
@@ -347,7 +204,7 @@ impl Pass<'_> {
 
         let due_since = term.due_since.map_or(self.now, |since| since.min(self.now));
         term.due_since = Some(due_since);
-        if !self.has_reached(due_since + GATHER_SECS) || alerts.messages.len() >= MAX_MESSAGES {
+        if !self.judge.has_reached(due_since + GATHER_SECS) || alerts.messages.len() >= MAX_MESSAGES {
             return None;
         }
 
@@ -364,17 +221,7 @@ impl Pass<'_> {
         let mut problems = Vec::new();
         for (name, stored, event) in due.into_iter().take(MAX_RECORDS_PER_WRITE) {
             let mut record = ProblemRecord::clone(stored);
-            if let Some(problem) = self.listed.get(name) {
-                record.problem = abridge(problem, record.problem.since);
-                record.eased = None;
-            }
-            record.notice = Notice::Sent(record.problem.severity);
-            record.lasted = 0;
-            problems.push(AlertEntry {
-                event,
-                problem: record.problem.clone(),
-                ended: record.ended,
-            });
+            problems.push(Judge::mark_sent(&mut record, self.listed.get(name).copied(), event));
             edits.insert(name.clone(), (event != AlertEvent::Ended).then_some(record));
         }
 

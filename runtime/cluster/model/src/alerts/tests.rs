@@ -12,7 +12,7 @@ use berth_wire::problems::ProblemKind::{
     ServiceDown,
 };
 use berth_wire::problems::Severity::{Serious, Warning};
-use berth_wire::problems::{ProblemKind, ProblemList, Severity, SubjectKind};
+use berth_wire::problems::{Problem, ProblemKind, ProblemList, Severity, Subject, SubjectKind};
 use berth_wire::transaction::{Transaction, Write};
 use serde_json::json;
 
@@ -275,6 +275,61 @@ fn an_outage_does_not_end_by_moving_under_a_lost_host() {
         cluster.sent,
         ["32: Began web", "76: Began b", "802: Ended b, Ended web"]
     );
+}
+
+#[test]
+fn each_further_incident_of_a_problem_is_sent() {
+    type Incident = (&'static str, Range<i64>);
+    let cases: [(ProblemKind, &[Incident], &[&str]); 7] = [
+        (
+            DeployFailed,
+            &[("1", 0..50), ("2", 60..100)],
+            &["2: Began x", "62: Began x", "402: Ended x"],
+        ),
+        (
+            DeployFailed,
+            &[("1", 0..50), ("2", 50..100)],
+            &["2: Began x", "52: Began x", "402: Ended x"],
+        ),
+        (
+            DeployFailed,
+            &[("1", 0..50), ("1", 60..100)],
+            &["2: Began x", "402: Ended x"],
+        ),
+        (
+            HostLost,
+            &[("db", 0..600), ("web", 100..600)],
+            &["26: Began x", "132: Worsened x", "902: Ended x"],
+        ),
+        (
+            HostLost,
+            &[("db", 0..600), ("web", 100..120)],
+            &["26: Began x", "902: Ended x"],
+        ),
+        (
+            HostLost,
+            &[("db", 0..600), ("web", 0..100), ("web", 200..300)],
+            &["26: Began x", "902: Ended x"],
+        ),
+        (
+            HostLost,
+            &[("db", 0..600), ("web", 0..100), ("web", 500..600)],
+            &["26: Began x", "532: Worsened x", "902: Ended x"],
+        ),
+    ];
+
+    for (kind, incidents, expected) in cases {
+        let mut cluster = Cluster::new();
+        for now in 0..1_000 {
+            let current = incidents.iter().filter(|(_, time)| time.contains(&now));
+            let listed = Problem {
+                incidents: current.map(|(name, _)| (*name).to_owned()).collect(),
+                ..problem(kind, "x", Serious)
+            };
+            cluster.step(Vec::from_iter((!listed.incidents.is_empty()).then_some(listed)), now);
+        }
+        assert_eq!(cluster.sent, expected, "{kind:?} {incidents:?}");
+    }
 }
 
 #[test]

@@ -90,7 +90,15 @@ impl<'a> FailedDeploy<'a> {
 
         let failed = named_task.and_then(|task| Some(task.report?.time));
         let since = failed.or(is_rolled_back.then_some(service.updated));
-        problem.since(since.map(seconds)).advise(self.way_back());
+        // Scaling makes a generation too, so that identifies only a failure without a task.
+        let incident = match failed_task_id(&self.failure) {
+            Some(task) => format!("task {task}"),
+            None => format!("generation {}", service.generation),
+        };
+        problem
+            .since(since.map(seconds))
+            .incident(incident)
+            .advise(self.way_back());
     }
 
     /// What serves in spite of the failure.
@@ -211,6 +219,7 @@ pub(super) fn examine_stack(state: &State, project: &str, findings: &mut Finding
         findings
             .add(ProblemKind::DeployFailed, subject, Severity::Warning, cause)
             .since(Some(seconds(release.time)))
+            .incident(format!("release {}", release.number))
             .advise([Advice::Redeploy])
             .advise(rollback());
     } else if let Some((result, command)) = failed_command(state, project) {
@@ -225,6 +234,7 @@ pub(super) fn examine_stack(state: &State, project: &str, findings: &mut Finding
                 WorkloadProblem::CommandFailed { command },
             )
             .since(Some(seconds(result.ended)))
+            .incident(format!("deploy ended at {}", seconds(result.ended)))
             .quote(failure.map_or("", Message::text))
             .advise([Advice::FollowDeploy { project }])
             .advise((command == Command::Up).then_some(Advice::Redeploy));

@@ -127,6 +127,12 @@ impl Draft<'_> {
         self
     }
 
+    /// See [`Problem::incidents`].
+    pub(super) fn incident(self, name: String) -> Self {
+        self.0.incidents.insert(name);
+        self
+    }
+
     pub(super) fn affects(self, subjects: impl IntoIterator<Item = Subject>) -> Self {
         self.0.affected.extend(subjects);
         self
@@ -207,6 +213,7 @@ fn combine(kept: &mut Problem, other: &Problem) {
     other.affected.retain(|subject| !kept.affected.contains(subject));
     kept.details.extend(other.details);
     kept.affected.extend(other.affected);
+    kept.incidents.extend(other.incidents);
     kept.log = kept.log.take().or(other.log);
 }
 
@@ -222,6 +229,7 @@ fn attach(problem: &mut Problem, consequences: &[&Consequence]) {
 
     severities.retain(|subject, severity| *severity == Severity::Serious && subject.kind != SubjectKind::Volume);
     let down = Vec::from_iter(severities.into_keys().map(|subject| subject.name.clone()));
+    problem.incidents.extend(down.iter().cloned());
     if let Some(first) = down.first() {
         problem.remedies.insert(0, Advice::Explain(first).into());
         let cause = std::mem::take(&mut problem.cause);

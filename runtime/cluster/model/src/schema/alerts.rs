@@ -10,49 +10,13 @@
 use std::collections::BTreeSet;
 
 use berth_wire::alerts::{Alert, AlertFormat};
+pub use berth_wire::alerts::{Notice, ProblemRecord};
 use berth_wire::ids::HostId;
-use berth_wire::problems::{Problem, ProblemKind, Severity, Subject};
+use berth_wire::problems::{ProblemKind, Subject};
 use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
 
 use super::{DocumentError, Stored, insert_or_remove, keys, parse_document, to_json};
-
-/// What the receiver has learnt of a problem, or will from a message that waits.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum Notice {
-    /// Nothing.
-    #[default]
-    Unsent,
-    /// Nothing, although the problem lasted long enough before it ended.
-    Owed,
-    /// Its beginning, with this severity.
-    Sent(Severity),
-    /// Its beginning, and perhaps its end: the record comes from a backup.
-    Restored,
-}
-
-/// A problem that lasts, or has ended a short while ago.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ProblemRecord {
-    /// The problem as it was when it began, changed its severity, or was sent. It has `since`, and no details.
-    pub problem: Problem,
-    /// When it ended, in Unix seconds.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub ended: Option<i64>,
-    /// From when its wait for an alert counts, in Unix seconds.
-    #[serde(default)]
-    pub waits_since: i64,
-    /// The seconds of its earlier spells that count towards the next message.
-    #[serde(default)]
-    pub lasted: i64,
-    /// Since when a serious problem has been only a warning, in Unix seconds, until that has lasted the quiet time.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub eased: Option<i64>,
-    /// What was sent.
-    #[serde(default)]
-    pub notice: Notice,
-}
 
 /// The two URLs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -1,8 +1,8 @@
-//! Chooses the beginnings and ends of problems to report, with the delays of the cluster's own alerts. No I/O.
+//! Chooses the beginnings and ends of problems to report, by the rule of the cluster's own alerts. No I/O.
 
 use std::collections::BTreeMap;
 
-use berth_wire::alerts::{ALERT_DELAY_SECS, AlertEntry, AlertEvent, MIN_SPELL_SECS, QUIET_SECS, is_sent_at_once};
+use berth_wire::alerts::{AlertEntry, AlertEvent, Judge, Notice, ProblemRecord, Timing};
 use berth_wire::problems::{Problem, ProblemKind, ProblemList, Severity, Subject, SubjectKind};
 
 use crate::commands::problems::is_workload_named;
@@ -12,57 +12,61 @@ use crate::commands::problems::is_workload_named;
 pub(crate) struct ProblemTracker {
     /// The services to track; empty means all.
     service_filter: Vec<String>,
-    known: BTreeMap<(ProblemKind, Subject), Known>,
-}
-
-/// A problem that lasts, or whose end is yet to be reported. Times are Unix seconds.
-#[derive(Debug)]
-struct Known {
-    problem: Problem,
-    /// When its current spell began, or it last changed its severity after a notice.
-    waits_since: i64,
-    /// The seconds of its earlier spells that count towards its delay.
-    lasted_secs: i64,
-    absent_since: Option<i64>,
-    reported: Option<Severity>,
+    records: BTreeMap<(ProblemKind, Subject), ProblemRecord>,
+    /// The recorded problems of the last list.
+    lasting: Vec<Problem>,
 }
 
 impl ProblemTracker {
     pub(crate) fn new(service_filter: Vec<String>) -> Self {
         Self {
             service_filter,
-            known: BTreeMap::new(),
+            records: BTreeMap::new(),
+            lasting: Vec::new(),
         }
     }
 
     /// Takes the list at `now`, in Unix seconds, and returns what to report.
     pub(crate) fn update(&mut self, list: &ProblemList, now: i64) -> Vec<AlertEntry> {
-        let mut earlier = std::mem::take(&mut self.known);
+        let has_receiver = true;
+        let mut judge = Judge::new(Timing::default(), has_receiver, now);
+        let mut earlier = std::mem::take(&mut self.records);
         let mut entries = Vec::new();
+
+        self.lasting.clear();
         for problem in &list.problems {
             let key = (problem.kind, problem.subject.clone());
-            let known = match earlier.remove(&key) {
-                Some(known) => Some(known),
-                None => self.is_wanted(problem).then(|| Known::new(problem.clone(), now)),
+            let first = || self.is_wanted(problem).then(|| judge.begin(problem));
+            let Some(record) = earlier.remove(&key).or_else(first) else {
+                continue;
             };
-            let Some(mut known) = known else { continue };
-            let event = known.observe(problem.clone().without_details(), now);
-            entries.extend(
-                event
-                    .filter(|_| !has_own_notice(&known.problem))
-                    .map(|event| known.entry(event)),
-            );
-            self.known.insert(key, known);
+
+            let mut record = judge.follow(record, problem);
+            if let Some(event) = judge.due_event(&record, Some(problem)) {
+                // No store limits the size of a notice, so it has the whole problem.
+                let entry = AlertEntry {
+                    problem: problem.clone().without_details(),
+                    ..Judge::mark_sent(&mut record, Some(problem), event)
+                };
+                entries.extend((!has_own_notice(problem)).then_some(entry));
+            }
+            self.records.insert(key, record);
+            self.lasting.push(problem.clone());
         }
 
-        for (key, mut known) in earlier {
-            // What a host without quorum does not list may well go on.
-            let has_worsened = known.reported.is_some() && list.implies(&known.problem);
-            let has_ended = list.is_complete && !has_worsened && known.has_stayed_away(now);
-            if !has_ended {
-                self.known.insert(key, known);
-            } else if known.reported.is_some() {
-                entries.push(known.entry(AlertEvent::Ended));
+        // What a host without quorum does not list may well last.
+        if !list.is_complete {
+            self.records.extend(earlier);
+            return entries;
+        }
+        for (key, record) in earlier {
+            let Some(mut record) = judge.follow_unlisted(record, list, None) else {
+                continue;
+            };
+            let event = judge.due_event(&record, None);
+            entries.extend(event.map(|event| Judge::mark_sent(&mut record, None, event)));
+            if event != Some(AlertEvent::Ended) {
+                self.records.insert(key, record);
             }
         }
         entries
@@ -71,16 +75,19 @@ impl ProblemTracker {
     /// Whether this service's outage or failed deploy has had its notice, and lasts. Another warning may be old, and
     /// says nothing of a task that goes now.
     pub(super) fn has_reported_trouble_of(&self, service: &str) -> bool {
+        use ProblemKind::{DeployFailed, HostLost, HostStopped, ServiceDown};
+
         let is_service = |subject: &Subject| subject.kind == SubjectKind::Service && subject.name == service;
-        self.known.values().any(|known| {
-            let kind = known.problem.kind;
-            let is_outage = known.reported == Some(Severity::Serious)
-                && matches!(
-                    kind,
-                    ProblemKind::ServiceDown | ProblemKind::HostLost | ProblemKind::HostStopped
-                );
-            let is_trouble = is_outage || kind == ProblemKind::DeployFailed;
-            is_trouble && known.reported.is_some() && known.absent_since.is_none() && known.problem.concerns(is_service)
+        let mut problems = self.lasting.iter().filter(|problem| problem.concerns(is_service));
+        problems.any(|problem| {
+            let record = self.records.get(&(problem.kind, problem.subject.clone()));
+            matches!(
+                (problem.kind, record.map(|record| record.notice)),
+                (
+                    ServiceDown | HostLost | HostStopped,
+                    Some(Notice::Sent(Severity::Serious))
+                ) | (DeployFailed, Some(Notice::Sent(_)))
+            )
         })
     }
 
@@ -88,72 +95,6 @@ impl ProblemTracker {
         // The filter does not hold back those other notices, so their ends must pass too.
         let is_named = |name: &String| problem.concerns(|subject| is_workload_named(subject, name));
         self.service_filter.is_empty() || has_own_notice(problem) || self.service_filter.iter().any(is_named)
-    }
-}
-
-impl Known {
-    fn new(problem: Problem, now: i64) -> Self {
-        Self {
-            problem,
-            waits_since: now,
-            lasted_secs: 0,
-            absent_since: None,
-            reported: None,
-        }
-    }
-
-    /// Takes a list that has the problem, and returns what is due.
-    fn observe(&mut self, problem: Problem, now: i64) -> Option<AlertEvent> {
-        let has_returned = self.absent_since.take().is_some();
-        if has_returned {
-            self.waits_since = now;
-        } else if self.reported.is_some() && problem.severity != self.problem.severity {
-            self.end_spell(now);
-            self.waits_since = now;
-        }
-        self.problem = problem;
-
-        // After a quiet time as a warning, it is news if the problem turns serious again.
-        if now - self.waits_since >= QUIET_SECS {
-            self.reported = self.reported.min(Some(self.problem.severity));
-            self.lasted_secs = 0;
-        }
-
-        let event = match self.reported {
-            None => AlertEvent::Began,
-            Some(reported) if reported < self.problem.severity => AlertEvent::Worsened,
-            Some(_) => return None,
-        };
-        if !is_sent_at_once(self.problem.kind) && self.lasted_secs + now - self.waits_since < ALERT_DELAY_SECS {
-            return None;
-        }
-        self.reported = Some(self.problem.severity);
-        self.lasted_secs = 0;
-        Some(event)
-    }
-
-    /// Adds the current spell to those that count towards the next notice. After a first one, only serious spells do.
-    fn end_spell(&mut self, now: i64) {
-        let spell_secs = now - self.waits_since;
-        if spell_secs >= MIN_SPELL_SECS && (self.reported.is_none() || self.problem.severity == Severity::Serious) {
-            self.lasted_secs += spell_secs;
-        }
-    }
-
-    /// Takes a complete list that lacks the problem.
-    fn has_stayed_away(&mut self, now: i64) -> bool {
-        if self.absent_since.is_none() {
-            self.end_spell(now);
-        }
-        now - *self.absent_since.get_or_insert(now) >= QUIET_SECS
-    }
-
-    fn entry(&self, event: AlertEvent) -> AlertEntry {
-        AlertEntry {
-            event,
-            problem: self.problem.clone(),
-            ended: self.absent_since,
-        }
     }
 }
 
@@ -166,6 +107,8 @@ pub(crate) fn has_own_notice(problem: &Problem) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use berth_wire::alerts::ALERT_DELAY_SECS;
+
     use super::*;
 
     /// The events of polls that are 10 s apart, each with its second. A poll lists the problem as a `w`arning or as

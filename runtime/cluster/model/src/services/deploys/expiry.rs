@@ -15,6 +15,8 @@ const RESULT_NANOS: i64 = 3600 * NANOS_PER_SECOND;
 const MAX_RESULTS: usize = 32;
 /// The last result of a project without services stays this long. It may be the only trace of a failure.
 const LAST_RESULT_NANOS: i64 = 24 * RESULT_NANOS;
+/// Fewer deploys in a row under a clock that is far ahead expire no result.
+const CLOCK_WITNESSES: usize = 3;
 
 /// The deletions that are due. `last` is the state of the last round.
 pub(crate) fn delete_expired(
@@ -75,11 +77,12 @@ pub(crate) fn delete_staged(
 }
 
 /// A project keeps its last result, and its last one with a number, which a `scale` must not hide. Ages count up to
-/// the result that was stored last, so that no timer is needed: results expire only as fast as others arrive. The
-/// highest time would not do, since it may be from a clock that was wrong.
+/// the result that was stored last, so that no timer is needed: results expire only as fast as others arrive. A clock
+/// may be wrong, so of the last [`CLOCK_WITNESSES`] the earliest counts.
 fn expired_results(state: &State) -> Vec<(&String, &Stored<DeployResult>)> {
-    let all = state.services.deploy_results.values();
-    let Some(newest) = all.max_by_key(|result| (result.index, result.ended)) else {
+    let mut latest = Vec::from_iter(state.services.deploy_results.values());
+    latest.sort_by_key(|result| Reverse((result.index, result.ended)));
+    let Some(now) = latest.iter().take(CLOCK_WITNESSES).map(|result| result.ended).min() else {
         return Vec::new();
     };
 
@@ -95,7 +98,7 @@ fn expired_results(state: &State) -> Vec<(&String, &Stored<DeployResult>)> {
         let last_numbered = results.iter().position(|(_, result)| result.progress.ticket.is_some());
 
         for (position, (name, result)) in results.into_iter().enumerate() {
-            let age = newest.ended.saturating_sub(result.ended);
+            let age = now.saturating_sub(result.ended);
             let is_kept = if position == 0 || Some(position) == last_numbered {
                 stacks.contains(project) || age < LAST_RESULT_NANOS
             } else {

@@ -166,9 +166,9 @@ fn of_a_submission_and_its_early_cancellation_only_the_first_is_stored() {
 }
 
 #[test]
-fn a_result_from_the_future_expires_no_later_one() {
+fn results_from_the_future_expire_no_others() {
     let mut shop = Shop::new();
-    for (project, hours) in [("blog", 72), ("shop", 0)] {
+    for (project, hours) in [("wiki", 0), ("blog", 72), ("docs", 72), ("shop", 0)] {
         let result = DeployResult {
             project: project.to_owned(),
             ended: hours * 3600 * NANOS_PER_SECOND,
@@ -178,7 +178,7 @@ fn a_result_from_the_future_expires_no_later_one() {
         shop.expire();
     }
 
-    assert!(shop.state().services.deploy_results.contains_key("shop.1"));
+    assert_eq!(shop.state().services.deploy_results.len(), 4);
 }
 
 #[test]
@@ -200,14 +200,16 @@ fn a_restore_cancels_each_unfinished_deploy() {
 
 #[test]
 fn old_results_go_but_the_last_ones_stay_with_the_services() {
-    // The clock is the end of another project's deploy.
+    // The clock is the end of another project's deploys.
     let remaining_after = |shop: &mut Shop, hours: i64| {
         let result = DeployResult {
             project: "blog".to_owned(),
             ended: hours * 3600 * NANOS_PER_SECOND,
             ..DeployResult::default()
         };
-        shop.store.put("deploy-results/blog.1", &result);
+        for number in 1..=3 {
+            shop.store.put(&format!("deploy-results/blog.{number}"), &result);
+        }
         shop.expire();
         let results = shop.state().services.deploy_results.keys();
         Vec::from_iter(results.filter_map(|name| Some(name.strip_prefix("shop.")?.to_owned())))
