@@ -50,12 +50,11 @@ fn a_grant_opens_keys_and_logs_at_a_member_and_a_gateway() {
                 }
             }
 
-            // While the reader's grant is left, the port rejects the admin. After the last grant, it closes.
+            // The reader's grant is the last one, after which the port closes.
             hosts.run_berth(0, &["access", "revoke", role]).ok();
-            let advice = if role == "admin" { ": ask for a new grant" } else { "" };
             browser.wait_text(
                 "#banner.is-bad",
-                &format!("Your access was revoked or has expired{advice}"),
+                "Your access was revoked or has expired: ask for a new grant",
             );
             browser.wait("!document.body.textContent.includes('store does not respond')");
         });

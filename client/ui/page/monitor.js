@@ -149,7 +149,7 @@ export class Monitor {
     const { status, message } = this.store.error;
     // `berth ui` responds with 502 if it gets no connection.
     if (ROLE && (!status || status === 502)) {
-      // Hosts close this port with the last grant, and a browser does not say why a connection has failed.
+      // Hosts close this port soon after the last grant, and a page in the background may have missed that.
       return problem('no_access', 'Your access was revoked or has expired, or this host is down or without quorum');
     }
     return problem('no_response', `The store does not respond${status ? ` (${message})` : ''}`);

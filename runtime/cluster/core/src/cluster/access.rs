@@ -14,7 +14,7 @@ use berth_wire::grants::{self, DOCKER_PORT, KEYS_PORT};
 use berth_wire::maps::CollectMap as _;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::{Cluster, JoinedHost};
 use crate::identity::machine::now;
@@ -30,6 +30,9 @@ const QUORUM_LOSS_TIMEOUT: Duration = Duration::from_secs(29);
 const REFRESH_INTERVAL: Duration = Duration::from_secs(2);
 /// How often expiries are checked, and a busy port is tried again.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
+/// After the last grant has ended, the ports reject all clients for this long before they close. So an open page learns
+/// that it is revoked, which it could not tell from a host that is down.
+const FAREWELL_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The state of this host's access ports.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -99,6 +102,7 @@ impl Ports {
         mut confirmation: watch::Receiver<Option<Confirmation>>,
         mut server_pem: watch::Receiver<Option<String>>,
     ) {
+        let mut closes_at = None;
         loop {
             let view = self.joined.store.snapshot();
             let confirmed_at = confirmation.borrow().as_ref().map(|read| read.started);
@@ -109,6 +113,7 @@ impl Ports {
             let mut status = AccessStatus::default();
             match (people, pem) {
                 (Some(people), Some(server_pem)) if !people.is_empty() => {
+                    closes_at = None;
                     status.admitted = people.keys().cloned().collect();
                     // Without another quorum read, the admission ends then, since a revocation might go unnoticed.
                     let deadline = confirmed_at.map(|time| (time + QUORUM_LOSS_TIMEOUT).into_std());
@@ -121,6 +126,12 @@ impl Ports {
                         if let Err(error) = self.open(port, &admission).await {
                             status.problems.push(format!("cannot listen on port {port}: {error}"));
                         }
+                    }
+                }
+                (Some(people), _) if people.is_empty() && !self.open.is_empty() => {
+                    self.reject_all();
+                    if *closes_at.get_or_insert(Instant::now() + FAREWELL_TIMEOUT) <= Instant::now() {
+                        self.close();
                     }
                 }
                 (people, _) => {
@@ -140,6 +151,7 @@ impl Ports {
 
             tokio::select! {
                 () = wait_for_next_check(&self.joined.store, view, CHECK_INTERVAL) => {}
+                () = sleep(CHECK_INTERVAL), if !self.open.is_empty() => {}
                 _ = confirmation.changed() => {}
                 _ = server_pem.changed() => {}
             }
@@ -172,6 +184,12 @@ impl Ports {
         self.open.insert(number, sender);
         tracing::info!(%address, "access port opened");
         Ok(())
+    }
+
+    fn reject_all(&self) {
+        for port in self.open.values() {
+            port.send_if_modified(|admission| !std::mem::take(&mut admission.people).is_empty());
+        }
     }
 
     fn close(&mut self) {
