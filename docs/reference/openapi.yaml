@@ -178,6 +178,11 @@ paths:
       security: [{}, {user: []}, {grant: []}]
       parameters:
         - {name: since, in: query, schema: {type: integer}, description: Unix seconds. By default all that is kept.}
+        - {name: until, in: query, schema: {type: integer}, description: Unix seconds. Only on the engine.}
+        - name: sparse
+          in: query
+          schema: {type: boolean}
+          description: Leaves out runs of jobs, kills for memory and the proxy's errors. Only on the engine.
       responses:
         '200': {description: OK, content: {application/json: {schema: {$ref: '#/components/schemas/Timeline'}}}}
         '400': {$ref: '#/components/responses/Rejected'}
@@ -185,6 +190,60 @@ paths:
           description: A store or an engine that runs alone keeps no history.
           content: {application/json: {schema: {$ref: '#/components/schemas/Error'}}}
         default: {$ref: '#/components/responses/EngineError'}
+
+  /berth/usage:
+    get:
+      operationId: getRecordedUsage
+      tags: [engine]
+      x-role: read-only
+      summary: Get what hosts, services and containers have used, from all hosts that respond
+      parameters:
+        - {name: since, in: query, schema: {type: integer}, description: Unix seconds. By default all that is kept.}
+        - {name: until, in: query, schema: {type: integer}, description: Unix seconds. By default now.}
+        - name: rows
+          in: query
+          schema: {type: integer, maximum: 4464}
+          description: At most this many for each series. Without it there are only totals. It needs `name` or `project`.
+        - {name: kind, in: query, schema: {type: string, enum: [host, service, container]}}
+        - {name: name, in: query, schema: {type: string}, description: 'Of a host, service, container or HTTPS route.'}
+        - {name: project, in: query, schema: {type: string}}
+        - {name: service, in: query, schema: {type: string}, description: Its name within `project`.}
+      responses:
+        '200': {description: OK, content: {application/json: {schema: {$ref: '#/components/schemas/UsageReport'}}}}
+        '400': {$ref: '#/components/responses/Rejected'}
+        default: {$ref: '#/components/responses/EngineError'}
+
+  /berth/hosts/usage/{kind}/{name}/{seconds}:
+    servers: *store
+    get:
+      operationId: getUsageChart
+      tags: [store]
+      x-role: read-only
+      summary: The same as /berth/usage with 400 rows, for the web UI
+      security: [{}, {user: []}, {grant: []}]
+      parameters:
+        - {name: kind, in: path, required: true, schema: {type: string, enum: [host, service, container]}}
+        - {name: name, in: path, required: true, schema: {type: string}}
+        - {name: seconds, in: path, required: true, schema: {type: integer}, description: The time up to now.}
+      responses:
+        '200': {description: OK, content: {application/json: {schema: {$ref: '#/components/schemas/UsageReport'}}}}
+        '404': {$ref: '#/components/responses/NoData'}
+        default: {$ref: '#/components/responses/StoreError'}
+
+  /berth/hosts/marks/{since}:
+    servers: *store
+    get:
+      operationId: getChartMarks
+      tags: [store]
+      x-role: read-only
+      summary: The same as /berth/history with `sparse`, for the web UI
+      security: [{}, {user: []}, {grant: []}]
+      parameters:
+        - {name: since, in: path, required: true, schema: {type: integer}, description: Unix seconds.}
+      responses:
+        '200': {description: OK, content: {application/json: {schema: {$ref: '#/components/schemas/Timeline'}}}}
+        '404': {$ref: '#/components/responses/NoData'}
+        default: {$ref: '#/components/responses/StoreError'}
 
   /berth/hosts/problems:
     servers: *store
@@ -576,6 +635,45 @@ paths:
         '400': {$ref: '#/components/responses/Rejected'}
         '404': {$ref: '#/components/responses/NotFound'}
         '409': {$ref: '#/components/responses/Conflict'}
+        default: {$ref: '#/components/responses/EngineError'}
+
+  /berth/logs:
+    get:
+      operationId: searchLogs
+      tags: [engine]
+      x-role: read-only
+      summary: Search the logs of all containers and ended tasks, on all hosts that respond
+      parameters:
+        - {name: since, in: query, schema: {type: integer}, description: Unix nanoseconds.}
+        - {name: until, in: query, schema: {type: integer}, description: Unix nanoseconds.}
+        - {name: grep, in: query, schema: {type: string}, description: A text that the lines contain.}
+        - {name: ignore_case, in: query, schema: {type: boolean}}
+        - {name: tail, in: query, schema: {type: integer}, description: Only this many of the newest matches.}
+        - {name: local, in: query, schema: {type: boolean}, description: Only this host's.}
+      responses:
+        '200':
+          description: OK
+          content:
+            application/json:
+              schema:
+                type: object
+                required: [lines]
+                properties:
+                  lines:
+                    type: array
+                    description: The newest 8 MiB, from the oldest.
+                    items:
+                      type: object
+                      required: [time, host, container, is_stderr, text]
+                      properties:
+                        time: {type: integer, description: Unix nanoseconds.}
+                        host: {type: string}
+                        container: {type: string}
+                        is_stderr: {type: boolean}
+                        text: {type: string}
+                  truncated_until: {type: integer, description: Matches up to this time were left out.}
+                  notices: {type: array, items: {type: string}, description: What could not be searched.}
+        '400': {$ref: '#/components/responses/Rejected'}
         default: {$ref: '#/components/responses/EngineError'}
 
   /berth/logs/{service}:
@@ -1930,6 +2028,16 @@ paths:
       responses:
         default: {description: Unspecified.}
 
+  /berth/usage/local:
+    get:
+      operationId: getLocalUsage
+      tags: [engine]
+      x-role: read-only
+      x-internal: true
+      summary: 'Internal: get this host''s part of the usage'
+      responses:
+        default: {description: Unspecified.}
+
   /berth/alerts/outage:
     get:
       operationId: getOutageAlert
@@ -2342,6 +2450,10 @@ components:
           type: array
           items: {$ref: '#/components/schemas/Subject'}
           description: What suffers from it, and so has no problem of its own.
+        incidents:
+          type: array
+          items: {type: string}
+          description: Names for the failed deploy, or for what a lost host takes down. A new one is sent as an alert.
         log:
           type: object
           description: The container whose log may explain it. Only beside details.
@@ -2392,28 +2504,88 @@ components:
               kind:
                 type: string
                 enum: [problem_began, problem_ended, deploy, rollback, job_run, host_joined, host_left, out_of_memory,
-                  proxy_errors, unknown]
+                  proxy_errors, availability, move, restore, unknown]
               subject: {$ref: '#/components/schemas/Subject'}
               text: {type: string, description: One line that follows the subject's name.}
               problem: {$ref: '#/components/schemas/ProblemKind'}
+              release: {type: integer, description: The number of the release that was deployed.}
               severity: {$ref: '#/components/schemas/Severity', description: Only for bad news.}
               details: {type: array, items: {type: string}, description: 'Who has deployed, or a quoted error.'}
         is_truncated: {type: boolean, description: Whether older entries were left out.}
-        gaps:
-          type: array
-          description: What the responding hosts have lost. Times are Unix seconds, and hosts are given by name.
-          items:
-            type: object
-            required: [host, from, until, cause]
-            properties:
-              host: {type: string}
-              from: {type: integer}
-              until: {type: integer}
-              cause: {type: string}
+        gaps: {$ref: '#/components/schemas/Gaps'}
         missing_hosts:
           type: array
           items: {type: string}
           description: The names of those that did not respond, or whose version has no history.
+    Gaps:
+      type: array
+      description: What the responding hosts have lost. Times are Unix seconds, and hosts are given by name.
+      items:
+        type: object
+        required: [host, from, until, cause]
+        properties:
+          host: {type: string}
+          from: {type: integer}
+          until: {type: integer}
+          cause: {type: string}
+    UsageReport:
+      type: object
+      description: Times are Unix seconds.
+      required: [since, until, step, series]
+      properties:
+        since: {type: integer, description: Rounded down to a step.}
+        until: {type: integer}
+        step: {type: integer, description: The seconds from one row to the next.}
+        series:
+          type: array
+          items:
+            type: object
+            required: [kind, name, total]
+            properties:
+              kind: {type: string, enum: [host, service, container]}
+              name: {type: string}
+              project: {type: string}
+              service: {type: string, description: Its name within the project.}
+              route: {type: string, description: Set if it has only the requests of this route.}
+              total: {$ref: '#/components/schemas/UsageRow'}
+              rows:
+                type: array
+                items: {$ref: '#/components/schemas/UsageRow'}
+                description: From the oldest. A step in which nothing was measured has none.
+        sum:
+          type: array
+          items: {$ref: '#/components/schemas/UsageRow'}
+          description: For a whole project, the rows of all its series together. They have none of their own then.
+        gaps: {$ref: '#/components/schemas/Gaps'}
+        missing_hosts:
+          type: array
+          items: {type: string}
+          description: The names of those that did not respond, or whose version records no usage.
+    UsageRow:
+      type: object
+      required: [time, cpu_percent, throttled_percent, memory, peak, restarts, memory_kills, requests,
+        requests_per_second, failures]
+      properties:
+        time: {type: integer}
+        cpu_percent: {type: number, description: Of one core.}
+        throttled_percent: {type: number, description: 'The time held back by a CPU limit, or for a host by a hypervisor.'}
+        cpus: {type: integer, description: Only for a host.}
+        memory: {type: integer, description: The average bytes of all containers together.}
+        peak: {$ref: '#/components/schemas/Fill', description: The memory of the fullest single container.}
+        disk: {$ref: '#/components/schemas/Fill', description: Only for a host.}
+        restarts: {type: integer}
+        memory_kills: {type: integer}
+        requests: {type: integer}
+        requests_per_second: {type: number}
+        failures: {type: integer, description: 'The requests that got a status from 500 on, or were given up.'}
+        p50_millis: {type: integer}
+        p95_millis: {type: integer}
+    Fill:
+      type: object
+      required: [used]
+      properties:
+        used: {type: integer, description: Bytes.}
+        limit: {type: integer, description: Bytes.}
     AlertStatus:
       type: object
       required: [notify, heartbeat, notify_details, queued]

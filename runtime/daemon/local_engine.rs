@@ -16,9 +16,11 @@ use berth_wire::cluster::{CrashLoop, MemoryKill};
 use berth_wire::data::{Cause, Evidence, SaveCount, is_bind};
 use berth_wire::docker::{CreateRequest, VolumeKind};
 use berth_wire::ids::ContainerId;
+use berth_wire::log_search::{FoundLines, LogSearch};
 use berth_wire::logs::{KeptEntry, KeptFilter};
 use berth_wire::maps::CollectMap as _;
 use berth_wire::message::MessageError;
+use berth_wire::usage::{Series, Totals};
 use tokio::sync::watch;
 
 #[derive(Debug)]
@@ -99,6 +101,19 @@ impl EngineContainers for InProcessEngine {
 
     fn crash_loops(&self) -> EngineFuture<'_, Vec<CrashLoop>> {
         Box::pin(async move { Ok(self.0.crash_loops().await) })
+    }
+
+    fn sample_usage(&self, millis: u64) -> EngineFuture<'_, BTreeMap<Series, Totals>> {
+        Box::pin(async move { self.0.sample_usage(millis).await.map_err(io::Error::other) })
+    }
+
+    fn search_logs(&self, search: LogSearch, service_names: BTreeMap<String, String>) -> EngineFuture<'_, FoundLines> {
+        Box::pin(async move {
+            self.0
+                .search_logs(search, service_names)
+                .await
+                .map_err(io::Error::other)
+        })
     }
 
     fn services_with_kept_logs(&self) -> watch::Receiver<BTreeSet<String>> {

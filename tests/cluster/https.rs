@@ -13,6 +13,7 @@ mod retry;
 mod serving;
 mod site;
 mod upgrade;
+mod usage;
 
 use std::process::Command;
 use std::time::{Duration, Instant};

@@ -29,6 +29,7 @@ mod keys_socket;
 mod leave;
 mod local_users;
 mod log_defaults;
+mod log_search;
 mod machines;
 mod monitoring;
 mod names;
@@ -62,6 +63,7 @@ mod status;
 mod stored_data;
 mod surplus;
 mod terminal;
+mod usage;
 mod view;
 mod volumes;
 

@@ -213,6 +213,7 @@ fn a_store_without_a_list_is_not_blind(fixture: &UiFixture) {
 
 fn timeline_shows_entries_gaps_and_missing_hosts(browser: &Browser) {
     let entry = |time: i64, kind, severity, text: &str| Entry {
+        release: None,
         id: time.to_string(),
         time,
         kind,

@@ -100,7 +100,7 @@ pub(crate) use registry::{HistoryArgs, LoadArgs, LoginArgs, LogoutArgs, PullArgs
 pub(crate) use run::ExtraRunArgs;
 pub use servers::{DemoArgs, EngineArgs, EngineFlags, ServeArgs, StoreArgs, StoreFlags};
 pub(crate) use sessions::{AttachArgs, EventsArgs, ExecArgs, LogsArgs, StartArgs, WaitArgs};
-pub(crate) use stats::{PauseArgs, StatsArgs, TopArgs, UnpauseArgs};
+pub(crate) use stats::{PauseArgs, RecordedUsageArgs, StatsArgs, TopArgs, UnpauseArgs};
 pub(crate) use status::StatusArgs;
 pub(crate) use template::{Owner, TemplateAndTarget, TemplateArgs};
 pub use tls::{EngineApiTlsFlags, GatewayTlsFlags, StoreTlsFlags, TlsFlags, TlsProtocolFlags};

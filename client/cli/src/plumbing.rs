@@ -5,6 +5,7 @@ pub mod addresses;
 pub(crate) mod boot_time;
 #[cfg(target_os = "linux")]
 pub(crate) mod child;
+pub(crate) mod clock;
 pub mod exit;
 pub(crate) mod format;
 pub mod log;
@@ -14,4 +15,5 @@ pub(crate) mod progress;
 pub(crate) mod random;
 pub(crate) mod shell;
 pub mod shutdown;
+pub(crate) mod table;
 pub mod terminal;

@@ -4,9 +4,30 @@ use serde::{Deserialize, Serialize};
 
 use crate::problems::{ProblemKind, Severity, Subject};
 
-/// The route of a [`Timeline`], on the engine's sockets and on the store's client port. It takes `since` in Unix
-/// seconds.
+/// The route of a [`Timeline`], on the engine's sockets and on the store's client port. It takes the fields of a
+/// [`TimelineQuery`].
 pub const HISTORY_PATH: &str = "/berth/history";
+
+/// Which entries to read. Times are Unix seconds.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Deserialize)]
+#[serde(default)]
+pub struct TimelineQuery {
+    /// Leaves out earlier entries.
+    pub since: i64,
+    /// Leaves out later entries.
+    pub until: Option<i64>,
+    /// Leaves out the kinds that [are frequent](EntryKind::is_frequent), so that a month's deploys fit.
+    pub sparse: bool,
+}
+
+impl TimelineQuery {
+    /// The query of a request.
+    #[must_use]
+    pub fn to_query(self) -> String {
+        let until = self.until.map(|time| format!("&until={time}")).unwrap_or_default();
+        format!("since={}&sparse={}{until}", self.since, self.sparse)
+    }
+}
 
 /// What has happened.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -30,9 +51,23 @@ pub enum EntryKind {
     OutOfMemory,
     /// A host's HTTPS proxy has failed requests.
     ProxyErrors,
+    /// A host was drained, paused or made active again.
+    Availability,
+    /// A volume or a container has moved to another host, or its move has failed.
+    Move,
+    /// A volume was restored from a snapshot, or that has failed.
+    Restore,
     /// Any other kind.
     #[serde(other)]
     Unknown,
+}
+
+impl EntryKind {
+    /// Whether such entries can come every minute.
+    #[must_use]
+    pub fn is_frequent(self) -> bool {
+        matches!(self, Self::JobRun | Self::OutOfMemory | Self::ProxyErrors)
+    }
 }
 
 /// One line of the timeline.
@@ -51,6 +86,9 @@ pub struct Entry {
     /// The kind of the problem that began or ended.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub problem: Option<ProblemKind>,
+    /// The number of the release that was deployed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub release: Option<u64>,
     /// Set if it is bad news.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub severity: Option<Severity>,

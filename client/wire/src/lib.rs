@@ -57,6 +57,8 @@ pub mod leftovers;
 #[doc(hidden)]
 pub mod log_options;
 #[doc(hidden)]
+pub mod log_search;
+#[doc(hidden)]
 pub mod logs;
 #[doc(hidden)]
 pub mod maps;
@@ -98,6 +100,8 @@ pub mod task_commands;
 pub mod tcp_table;
 pub mod text;
 pub mod transaction;
+#[doc(hidden)]
+pub mod usage;
 #[doc(hidden)]
 pub mod verbatim;
 #[doc(hidden)]

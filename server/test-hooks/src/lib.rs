@@ -42,4 +42,6 @@ pub struct Hooks {
     pub sealed_copy: Option<PathBuf>,
     /// A smaller size of the WAL's segments.
     pub segment_bytes: Option<u64>,
+    /// How often a host measures its usage.
+    pub usage_interval: Option<Duration>,
 }

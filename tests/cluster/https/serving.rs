@@ -233,6 +233,8 @@ fn check_metrics(site: &mut Site) {
     };
     // `check_routing` has sent two requests.
     expect_eq(count, Some(2));
+    let durations = r#"berth_https_request_duration_seconds_bucket{route="news.example.org/today",le="65.536"} 2"#;
+    assert_prints(&site.curl(1, &url), 0, &[durations]);
     assert_eq!(site.page(1, "news.example.org/today"), "blog");
     expect_eq(count, Some(3));
 }

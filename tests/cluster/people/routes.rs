@@ -19,7 +19,8 @@ const READABLE: &str = "
     /berth/backups/status /berth/backups/snapshots /berth/backups/restores /berth/backups/policies/*
     /berth/crashed /berth/hosts /berth/placements /berth/placements/* /berth/moves /berth/authority /berth/drains/*
     /berth/network /berth/network/local /berth/network/path /berth/stacks /berth/stacks/* /berth/access/containers
-    /berth/https /berth/https/local /berth/problems /berth/history /berth/history/local /berth/logs/*";
+    /berth/https /berth/https/local /berth/problems /berth/history /berth/history/local /berth/logs/*
+    /berth/usage /berth/usage/local /berth/logs";
 
 /// `read-only` may GET this too, but the response is the whole program.
 const PROGRAM: &str = "/berth/client";

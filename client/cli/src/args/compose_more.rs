@@ -100,7 +100,10 @@ pub(crate) struct ComposeCpArgs {
 
 /// Show how much CPU and memory the containers of a project use.
 ///
-/// On a terminal it follows the replicas on all hosts until Ctrl-C.
+/// On a terminal it follows the replicas on all hosts until Ctrl-C. With --since, it shows what was recorded instead,
+/// with the requests of HTTPS routes, and the releases and problems of each row.
+///
+/// Example: berth compose stats --since 12h web
 #[derive(Debug, Clone, Default, Args)]
 pub(crate) struct ComposeStatsArgs {
     /// Service; defaults to all
@@ -118,6 +121,8 @@ pub(crate) struct ComposeStatsArgs {
     /// Format the output with a Go template, as in docker
     #[arg(long = "format", value_name = "TEMPLATE")]
     pub(crate) template: Option<String>,
+    #[command(flatten)]
+    pub(crate) recorded: super::RecordedUsageArgs,
 }
 
 /// Print the docker-compose version that berth is compatible with.

@@ -140,11 +140,32 @@ pub(crate) struct EventsArgs {
     pub(crate) filter: Vec<String>,
 }
 
-/// Print a container's logs.
+/// Print a container's logs, or search all logs.
+///
+/// With --all, every host searches its containers and the kept logs of ended tasks. The matches are merged by time, and
+/// what could not be read is named on standard error.
+///
+/// Example: berth logs --all --since 12h --grep timeout
 #[derive(Debug, Clone, Args)]
 pub(crate) struct LogsArgs {
     /// The container, by name or id
-    pub(crate) container: String,
+    #[arg(required_unless_present_any = ["all", "grep"])]
+    pub(crate) container: Option<String>,
+    /// Search the logs of all containers on all hosts
+    #[arg(long, conflicts_with_all = ["container", "follow", "details"])]
+    pub(crate) all: bool,
+    /// With --all, show only the lines that contain this text; it is no pattern
+    #[arg(
+        long,
+        value_name = "TEXT",
+        allow_hyphen_values = true,
+        requires = "all",
+        conflicts_with = "container"
+    )]
+    pub(crate) grep: Option<String>,
+    /// With --grep, ignore upper and lower case
+    #[arg(short, long, requires = "grep", conflicts_with = "container")]
+    pub(crate) ignore_case: bool,
     /// Follow the log until the container exits
     #[arg(short, long)]
     pub(crate) follow: bool,
@@ -163,7 +184,7 @@ pub(crate) struct LogsArgs {
         allow_hyphen_values = true
     )]
     pub(crate) tail: String,
-    /// Show logs since this time: Unix seconds, a date, or an age such as 10m or 1d
+    /// Show logs since this time: Unix seconds, a date in UTC, or an age such as 10m or 1d
     #[arg(long, value_name = "TIME")]
     pub(crate) since: Option<String>,
     /// Show logs until this time

@@ -18,7 +18,7 @@ pub(crate) struct StatusArgs {
 }
 
 /// Returns Unix seconds.
-fn parse_start(text: &str) -> Result<i64, &'static str> {
+pub(super) fn parse_start(text: &str) -> Result<i64, &'static str> {
     let now = Timestamp::now().as_second().saturating_mul(NANOS_PER_SECOND);
     let nanos = parse_since(text, now);
     let nanos = nanos.ok_or("it must be an age such as 90m, 24h or 7d, or a time such as 2027-01-31T18:00")?;

@@ -12,6 +12,23 @@ pub(crate) async fn get<T: DeserializeOwned>(client: &EngineClient, path: &str) 
     read(client.get_value(path).await)
 }
 
+/// Like [`get`], for what only a host with a store has. `subject` names that in the error of any other daemon.
+pub(crate) async fn get_recorded<T: DeserializeOwned>(
+    client: &EngineClient,
+    path: &str,
+    subject: &str,
+) -> Result<T, Failure> {
+    get(client, path)
+        .await
+        .map_err(|failure| match failure.engine_status() {
+            Some(404) => Failure::usage(format!(
+                "{} has no {subject}: it is an earlier release, an engine without a store, or Docker's daemon",
+                client.endpoint()
+            )),
+            Some(_) | None => failure,
+        })
+}
+
 /// Posts a document, and returns the response.
 pub(crate) async fn post<T: DeserializeOwned>(
     client: &EngineClient,

@@ -24,11 +24,12 @@ use tokio::time::timeout;
 
 use crate::args::{ClusterCommand, GlobalFlags, HostsArgs, HostsCommand, JoinArgs, LOCAL_SOCKET, Output};
 use crate::commands::compose::state::percent_encode;
+use crate::commands::docker::cluster_network;
 use crate::commands::docker::containers::{engine_client, for_each_name};
-use crate::commands::docker::{cluster_network, output};
 use crate::commands::documents;
 use crate::commands::remedies;
 use crate::plumbing::exit::{Failure, Outcome};
+use crate::plumbing::table::format_table;
 use crate::plumbing::terminal::{eprint_message, print, print_line};
 use crate::remote::granted_host;
 
@@ -386,5 +387,5 @@ fn format_host_table(hosts: &[HostDetails]) -> String {
             format_host_labels(row),
         ]
     });
-    output::format_table(&header, lines)
+    format_table(&header, lines)
 }

@@ -9,9 +9,9 @@ use berth_wire::message::{Message, Remedy};
 
 use crate::args::{GlobalFlags, HttpsAction, Output};
 use crate::commands::docker::containers::engine_client;
-use crate::commands::docker::output::format_table;
 use crate::commands::documents;
 use crate::plumbing::exit::{FAILED, Failure, Outcome, new_route_failure};
+use crate::plumbing::table::format_table;
 use crate::plumbing::terminal::{eprint_message, print, print_line, report_line};
 pub(crate) use reasons::format_errors;
 

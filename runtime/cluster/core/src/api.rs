@@ -18,6 +18,7 @@ mod inspections;
 mod jobs;
 mod listeners;
 mod log_options;
+mod log_search;
 mod lost_volumes;
 mod machines;
 mod metrics;
@@ -42,6 +43,7 @@ mod stacks;
 mod swarm;
 mod swarm_options;
 mod unreadable;
+mod usage;
 mod volumes;
 mod web_ui;
 
@@ -118,6 +120,8 @@ impl Api {
             .merge(problems::routes())
             .merge(alerts::routes())
             .merge(history::routes())
+            .merge(usage::routes())
+            .merge(log_search::routes())
             .merge(backups::routes())
             .merge(binds::routes())
             .merge(grants::routes())

@@ -64,6 +64,7 @@ use crate::transport::tls::PeerTransport;
 mod access;
 mod addresses;
 pub(crate) mod alerts;
+mod all_hosts;
 mod ca_rotation;
 mod clocks;
 mod data;
@@ -74,6 +75,7 @@ mod join_checks;
 mod kept_services;
 mod leave;
 mod local_keys;
+pub(crate) mod log_search;
 mod maintenance;
 mod member;
 mod network;
@@ -88,6 +90,7 @@ mod renewal;
 pub(crate) mod restore_quorum;
 mod silence;
 mod superseded;
+mod usage;
 
 pub use duplicate::is_cloned_host;
 pub use member::startup_store_role;
@@ -231,6 +234,7 @@ pub struct Cluster {
     copy_kept: watch::Sender<()>,
     pub(crate) problems: problems::Problems,
     pub(crate) history: history::History,
+    usage: usage::Usage,
     /// The loops that run with or without a cluster.
     observers: Mutex<JoinSet<()>>,
     this: Weak<Cluster>,
@@ -249,6 +253,7 @@ impl Cluster {
             dir: ClusterDir::in_data_dir(&settings.data_dir),
             proxy: LocalProxy::new(&settings.https),
             history: history::History::new(&settings),
+            usage: usage::Usage::new(&settings),
             problems: problems::Problems::default(),
             observers: Mutex::default(),
             settings,
@@ -292,6 +297,7 @@ impl Cluster {
         let mut observers = JoinSet::new();
         observers.spawn(boxed(problems::run(self.this.clone())));
         observers.spawn(boxed(history::run(self.this.clone())));
+        observers.spawn(boxed(usage::record(self.this.clone())));
         *self.lock_observers() = observers;
     }
 
@@ -313,6 +319,7 @@ impl Cluster {
     /// extends the lease so that nothing fails over during an upgrade.
     pub async fn on_engine_shutdown(&self, keeps_containers: bool) {
         self.problems.stop();
+        self.save_usage().await;
         let Some(joined) = self.joined() else { return };
         if keeps_containers {
             self.stop_agents().await;

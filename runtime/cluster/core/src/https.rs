@@ -25,7 +25,7 @@ mod serve;
 mod task_ports;
 mod users;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddrV4;
 use std::sync::Arc;
 
@@ -33,7 +33,7 @@ use berth_cluster_model::report::https::{https_report, route_reports};
 use berth_cluster_model::services::canary_requests::Reading;
 use berth_cluster_model::services::https::ProxyStatus;
 use berth_cluster_model::{Scope, State};
-use berth_https::{Report, Table, TaskCount};
+use berth_https::{Action, Durations, Report, Table, TaskCount};
 use berth_wire::https::HttpsReport;
 use berth_wire::ids::ServiceId;
 use berth_wire::prometheus::Page;
@@ -50,6 +50,11 @@ pub(crate) use acme_client::{check_url, parse_cas};
 use keys::Keys;
 pub use process::run_proxy;
 pub(crate) use serve::LocalProxy;
+
+/// The first bucket of the requests' durations. Each further one doubles it.
+const FIRST_BUCKET_MICROS: u64 = 1_000;
+/// Up to 66 s, and one for longer requests.
+const DURATION_BUCKETS: usize = 18;
 
 /// Runs the proxy of a joined host, and orders certificates while it is the scheduling host.
 #[derive(Debug)]
@@ -78,6 +83,16 @@ fn reading_of(count: &TaskCount) -> Reading {
         requests: count.requests,
         failed: count.failed,
     }
+}
+
+/// Prometheus gets every fourth of the proxy's bounds, since each is a series of its own there.
+fn doubling_buckets(durations: &Durations) -> [u64; DURATION_BUCKETS] {
+    let mut buckets = [0; DURATION_BUCKETS];
+    for (millis, count) in &durations.counts {
+        let doublings = u64::from(*millis).next_power_of_two().ilog2() as usize;
+        buckets[doublings.min(DURATION_BUCKETS - 1)] += count;
+    }
+    buckets
 }
 
 /// Whether anything differs that routes, certificates or orders depend on. It compares only pointers.
@@ -174,6 +189,17 @@ impl HttpsAgent {
         self.counters.subscribe()
     }
 
+    /// The service of each route that has one.
+    pub(crate) fn services_by_route(&self) -> BTreeMap<String, ServiceId> {
+        let mut services = BTreeMap::new();
+        for route in self.routes.borrow().iter().flat_map(|table| &table.routes) {
+            if let Action::Forward(id) = &route.action {
+                services.insert(route.to_string(), ServiceId::new(id));
+            }
+        }
+        services
+    }
+
     /// The metrics of this host's proxy, if it should have one.
     pub(crate) fn write_metrics(&self, page: &mut Page) {
         let Some(Some(status)) = &*self.status.borrow() else {
@@ -199,6 +225,23 @@ impl HttpsAgent {
             for (status, count) in statuses {
                 page.sample(name, &[("route", route), ("status", &status.to_string())], count);
             }
+        }
+
+        let name = "berth_https_request_duration_seconds";
+        page.head(
+            "histogram",
+            name,
+            "Time until the head of a forwarded request's response.",
+        );
+        for (route, durations) in &report.durations {
+            let counts = doubling_buckets(durations);
+            page.times(
+                name,
+                &[("route", route)],
+                FIRST_BUCKET_MICROS,
+                durations.micros,
+                &counts,
+            );
         }
     }
 

@@ -14,7 +14,9 @@ use berth_volumes::{Thaw, VolumeSettings};
 use berth_wire::cluster::{CrashLoop, MemoryKill};
 use berth_wire::data::{Cause, Evidence, SaveCount};
 use berth_wire::docker::CreateRequest;
+use berth_wire::log_search::{FoundLines, LogSearch};
 use berth_wire::logs::{KeptEntry, KeptFilter};
+use berth_wire::usage::{Series, Totals};
 use tokio::sync::watch;
 
 /// The result of an asynchronous call of the [`LocalEngine`].
@@ -51,6 +53,12 @@ pub trait EngineContainers {
 
     /// The containers that their restart policy starts again and again.
     fn crash_loops(&self) -> EngineFuture<'_, Vec<CrashLoop>>;
+
+    /// What the containers have used since the last call, which was `millis` ago. The first call only begins to count.
+    fn sample_usage(&self, millis: u64) -> EngineFuture<'_, BTreeMap<Series, Totals>>;
+
+    /// Searches all logs of this host. `service_names` are by ID. The lines name no host.
+    fn search_logs(&self, search: LogSearch, service_names: BTreeMap<String, String>) -> EngineFuture<'_, FoundLines>;
 
     /// The IDs of the services whose tasks have left logs here.
     fn services_with_kept_logs(&self) -> watch::Receiver<BTreeSet<String>>;

@@ -215,6 +215,7 @@ impl Days {
             return Ok(());
         };
         let query = Query {
+            is_sparse: false,
             span,
             membership: None,
             limit: usize::MAX,

@@ -1,6 +1,6 @@
 //! What a history stores, and what a read returns.
 
-use berth_wire::history::{Entry, EntryKind};
+use berth_wire::history::Entry;
 use berth_wire::ids::HostId;
 use serde::{Deserialize, Serialize};
 
@@ -38,10 +38,7 @@ impl Record {
 
     /// Whether it is of a kind that can come every minute. These leave space for deploys and problems.
     pub(crate) fn is_frequent(&self) -> bool {
-        matches!(
-            self.entry.kind,
-            EntryKind::JobRun | EntryKind::OutOfMemory | EntryKind::ProxyErrors
-        )
+        self.entry.kind.is_frequent()
     }
 
     pub(crate) fn identity(&self) -> (&str, Option<&HostId>) {
@@ -112,6 +109,8 @@ pub struct Query {
     pub span: Span,
     /// Leaves out the records of other memberships, so that one cluster learns nothing about another.
     pub membership: Option<HostId>,
+    /// Leaves out the frequent kinds.
+    pub is_sparse: bool,
     /// Only this many of the newest are returned.
     pub limit: usize,
 }
@@ -120,7 +119,8 @@ impl Query {
     pub(crate) fn matches(&self, record: &Record) -> bool {
         let is_foreign =
             self.membership.is_some() && record.membership.is_some() && self.membership != record.membership;
-        !is_foreign && (self.span.from..=self.span.until).contains(&record.entry.time)
+        let is_wanted_kind = !self.is_sparse || !record.is_frequent();
+        !is_foreign && is_wanted_kind && (self.span.from..=self.span.until).contains(&record.entry.time)
     }
 }
 

@@ -122,6 +122,7 @@ fn tree(path: &Path) -> Vec<PathBuf> {
 
 fn record(time: i64, kind: EntryKind) -> Record {
     let entry = Entry {
+        release: None,
         id: format!("test/0123456789abcdefghijklmno/{kind:?}/{time}"),
         time,
         kind,
@@ -141,6 +142,7 @@ fn deploys(times: Range<i64>) -> Vec<Record> {
 
 fn everything() -> Query {
     Query {
+        is_sparse: false,
         span: Span {
             from: 0,
             until: i64::MAX,

@@ -7,6 +7,7 @@
 mod certificate;
 mod clients;
 mod connection;
+mod durations;
 mod forward;
 mod gate;
 mod head;
@@ -31,6 +32,7 @@ mod users;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 pub use certificate::{CertificateError, CertificateInfo, check_certificate};
+pub use durations::Durations;
 pub use head::Scheme;
 pub use limits::Limits;
 pub use proxy::Proxy;
@@ -44,4 +46,9 @@ pub use users::{UsersError, check_users};
 /// Ignores poison, so that one request's panic does not spread.
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+fn unix_nanos() -> u64 {
+    let now = std::time::UNIX_EPOCH.elapsed().unwrap_or_default();
+    now.as_nanos().try_into().unwrap_or(u64::MAX)
 }

@@ -23,7 +23,7 @@ const HOLD_TIMEOUT: Duration = Duration::from_secs(10);
 /// be repeated. Such a request opens a new connection instead.
 const FRESH_TIMEOUT: Duration = Duration::from_secs(1);
 /// A client that leaves sooner has only changed its mind. One that leaves later counts against the task.
-const PATIENCE: Duration = Duration::from_secs(1);
+pub(crate) const ABANDON_TIMEOUT: Duration = Duration::from_secs(1);
 /// Lets a busy client send one more request, whose response announces the close. A quiet connection is closed.
 const DRAIN_IDLE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Keeps old processes from piling up behind endless streams. Then the drain returns.
@@ -88,7 +88,7 @@ impl Default for Limits {
             connect: CONNECT_TIMEOUT,
             hold: HOLD_TIMEOUT,
             fresh: FRESH_TIMEOUT,
-            patience: PATIENCE,
+            patience: ABANDON_TIMEOUT,
             drain_idle: DRAIN_IDLE_TIMEOUT,
             drain: DRAIN_TIMEOUT,
         }

@@ -71,6 +71,7 @@ impl Proxy {
     pub fn report(&self) -> Report {
         Report {
             requests: self.router.load().requests(),
+            durations: self.router.load().durations(),
             tasks: self.router.tasks.report(Instant::now()),
             connections: self.clients.count() as u64,
             reasons: self.router.reasons.report(),

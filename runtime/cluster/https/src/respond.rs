@@ -17,6 +17,7 @@ use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
 
 use crate::clients::{Busy, Clients};
+use crate::durations::Stopwatch;
 use crate::forward::forward;
 use crate::gate::Gate;
 use crate::head::{Head, Origin, Scheme};
@@ -82,6 +83,7 @@ impl Responder {
         let outcome = match decision {
             Decision::Respond(own) => Err(own),
             Decision::Forward(head, route, _) => {
+                let stopwatch = Stopwatch::start(&account.counters.durations);
                 let upload = Upload::new(body, &head.method, version, &busy, self.router.limits.stall);
                 let outcome = forward(&self.router, &route, &head, upload).await;
                 let relayed = outcome.and_then(|(response, lease)| {
@@ -93,6 +95,10 @@ impl Responder {
                     }
                     Ok(response)
                 });
+                let status = relayed
+                    .as_ref()
+                    .map_or_else(|fault| fault.reason.status(), Response::status);
+                stopwatch.stop(status);
                 relayed.map_err(own)
             }
         };
@@ -124,8 +130,7 @@ impl Responder {
     }
 
     fn count(&self, account: &Account, fault: &Fault) {
-        let route = account.route.as_ref();
-        let route = route.map(|route| format!("{}{}", route.name, route.prefix));
+        let route = account.route.as_ref().map(ToString::to_string);
         self.router.reasons.count(route, fault);
     }
 

@@ -14,6 +14,7 @@ use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
 use tokio::sync::watch;
 
+use crate::durations::Durations;
 use crate::gate::{Gate, Verifier};
 use crate::limits::Limits;
 use crate::pool::Pool;
@@ -72,9 +73,13 @@ struct Service {
     gate: Option<Arc<Gate>>,
 }
 
-/// Responses by status, which has three digits.
+/// The counts of one route.
 #[derive(Default)]
-pub(crate) struct Counters(Mutex<BTreeMap<u16, u64>>);
+pub(crate) struct Counters {
+    /// Responses by status, which has three digits.
+    statuses: Mutex<BTreeMap<u16, u64>>,
+    pub(crate) durations: Mutex<Durations>,
+}
 
 impl Rule {
     /// The password check of its service, if that has one.
@@ -85,7 +90,7 @@ impl Rule {
 
 impl Counters {
     pub(crate) fn count(&self, status: StatusCode) {
-        *lock(&self.0).entry(status.as_u16()).or_default() += 1;
+        *lock(&self.statuses).entry(status.as_u16()).or_default() += 1;
     }
 }
 
@@ -275,15 +280,27 @@ impl Routing {
     /// The counters that are not empty.
     pub(crate) fn requests(&self) -> BTreeMap<String, BTreeMap<u16, u64>> {
         let rules = self.sites.values().flatten();
-        let routed = rules.map(|rule| (format!("{}{}", rule.route.name, rule.route.prefix), &rule.counters));
+        let routed = rules.map(|rule| (rule.route.to_string(), &rule.counters));
         let mut requests = BTreeMap::new();
         for (route, counters) in routed.chain([(String::new(), &self.unrouted)]) {
-            let counts = lock(&counters.0);
+            let counts = lock(&counters.statuses);
             if !counts.is_empty() {
                 requests.insert(route, counts.clone());
             }
         }
         requests
+    }
+
+    /// The durations that are not empty.
+    pub(crate) fn durations(&self) -> BTreeMap<String, Durations> {
+        let mut all = BTreeMap::new();
+        for rule in self.sites.values().flatten() {
+            let durations = lock(&rule.counters.durations);
+            if !durations.counts.is_empty() {
+                all.insert(rule.route.to_string(), durations.clone());
+            }
+        }
+        all
     }
 
     fn is_down(&self, pool: &Pool) -> bool {

@@ -5,6 +5,7 @@ use std::net::{Ipv4Addr, SocketAddrV4};
 
 use serde::{Deserialize, Serialize};
 
+use crate::durations::Durations;
 use crate::tally::ReasonCount;
 use crate::task_counts::TaskCount;
 
@@ -52,6 +53,13 @@ pub struct Route {
     pub prefix: String,
     /// What happens to its requests.
     pub action: Action,
+}
+
+/// Its name and prefix, as in a [`Report`].
+impl std::fmt::Display for Route {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{}{}", self.name, self.prefix)
+    }
 }
 
 /// What happens to a route's requests.
@@ -142,6 +150,8 @@ pub enum Protocol {
 pub struct Report {
     /// Responses, by route (its name and prefix; empty for none) and status.
     pub requests: BTreeMap<String, BTreeMap<u16, u64>>,
+    /// The forwarded requests of the routes that have had any.
+    pub durations: BTreeMap<String, Durations>,
     /// The requests of the tasks that have had any, by their names in [`Table::task_names`].
     pub tasks: BTreeMap<String, TaskCount>,
     /// The open connections of clients.

@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex};
-use std::time::{Duration, Instant, UNIX_EPOCH};
+use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
 
-use crate::lock;
+use crate::{lock, unix_nanos};
 
 /// A count ends this long after its task has left the table and ended its last request. Until then the daemon can read
 /// it, and a task that returns continues it.
@@ -52,9 +52,8 @@ struct Entry {
 
 impl TaskCounter {
     fn new() -> Self {
-        let now = UNIX_EPOCH.elapsed().unwrap_or_default();
         Self {
-            since: now.as_nanos().try_into().unwrap_or(u64::MAX),
+            since: unix_nanos(),
             served: AtomicU64::new(0),
             failed: AtomicU64::new(0),
         }

@@ -17,6 +17,7 @@ pub(crate) mod keys_sockets;
 pub(crate) mod locks;
 pub(crate) mod logs;
 pub(crate) mod memory_kills;
+pub(crate) mod meter;
 pub(crate) mod proc;
 pub(crate) mod random;
 pub(crate) mod reconcile;

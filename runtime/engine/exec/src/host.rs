@@ -31,8 +31,8 @@ pub(crate) use cgroup::{kill_and_remove, list_pids, remove_parent_cgroup};
 pub(crate) use delegation::move_to_cgroup;
 pub(crate) use freezer::Freezer;
 pub use network::PendingNetwork;
-pub(crate) use usage::read_cgroup_usage as usage;
-pub use usage::{CpuUsage, IoCount, MemoryUsage, Usage};
+pub use usage::{CpuUsage, IoCount, Load, MemoryUsage, Usage};
+pub(crate) use usage::{read_cgroup_load, read_cgroup_peak, read_cgroup_usage as usage};
 
 /// The cgroup v2 file that enables controllers for child cgroups.
 const SUBTREE_CONTROL: &str = "cgroup.subtree_control";

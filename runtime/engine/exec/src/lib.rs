@@ -67,7 +67,7 @@ pub use devices::{all_devices, find_devices};
 pub use dns_sockets::{DnsSockets, EMBEDDED_DNS_ADDRESS, open_dns_sockets};
 pub use error::{ExecError, LaunchError, NotExecutable};
 pub use files::PathMetadata;
-pub use host::{CpuUsage, IoCount, MemoryUsage, PendingNetwork, Usage, write_file};
+pub use host::{CpuUsage, IoCount, Load, MemoryUsage, PendingNetwork, Usage, write_file};
 pub use host_info::{detect_apparmor, detect_host_info};
 pub use keeper_discovery::{RunningKeeper, running_keepers};
 pub use launch::{

@@ -2,6 +2,7 @@
 package main
 
 import (
+	"bytes"
 	"crypto/sha256"
 	"encoding/json"
 	"fmt"
@@ -51,7 +52,23 @@ func serve([]string) error {
 		io.Copy(hash, r.Body)
 		fmt.Fprintf(w, "%x", hash.Sum(nil))
 	})
+	http.HandleFunc("/strain", strain)
 	return http.ListenAndServe(os.Getenv("ADDRESS")+":8080", nil)
+}
+
+var hoard []byte
+
+// strain misbehaves as $STRAIN says.
+func strain(http.ResponseWriter, *http.Request) {
+	switch os.Getenv("STRAIN") {
+	case "processor":
+		for start := time.Now(); time.Since(start) < time.Second; {
+		}
+	case "memory":
+		hoard = bytes.Repeat([]byte{1}, 128<<20)
+	case "delay":
+		time.Sleep(1500 * time.Millisecond)
+	}
 }
 
 // describe responds with $PAGE and the request. It first appends the body of a POST to /journal/posts.

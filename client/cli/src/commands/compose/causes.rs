@@ -16,8 +16,8 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use super::state::list_containers;
-use crate::commands::docker::containers::now_unix_seconds;
 use crate::commands::problems;
+use crate::plumbing::clock::now_unix_seconds;
 use crate::plumbing::terminal::{as_single_line, print_diagnostic};
 
 /// After this time, a container is shown without a cause.

@@ -23,8 +23,8 @@ use crate::args::{
     BuildArgs, ComposeBuildArgs, ComposePullArgs, ComposePushArgs, ContainerCreationArgs, GlobalFlags, PushArgs,
 };
 use crate::commands::docker::build::{DigestForm, InlineInputs, build_digest, build_image};
-use crate::commands::docker::containers::now_unix_seconds;
 use crate::commands::docker::registry::{credentials_for, parse_reference};
+use crate::plumbing::clock::now_unix_seconds;
 use crate::plumbing::exit::{FAILED, Failure, Outcome, error_message};
 use crate::plumbing::progress::Progress;
 use crate::plumbing::terminal::{eprint_line, print_diagnostic, print_line};

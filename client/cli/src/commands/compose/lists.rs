@@ -20,10 +20,12 @@ use crate::args::{
     ComposeImagesArgs, ComposePortArgs, ComposePsArgs, ComposeVolumesArgs, ConfigArgs, Format, GlobalFlags, Output,
     ProjectsArgs,
 };
-use crate::commands::docker::containers::{column_width_mode, now_unix_seconds};
+use crate::commands::docker::containers::column_width_mode;
 use crate::commands::docker::output::{self, ColumnWidth};
+use crate::plumbing::clock::now_unix_seconds;
 use crate::plumbing::exit::{Failure, Outcome};
 use crate::plumbing::format::{OutputTemplate, Row};
+use crate::plumbing::table::format_table;
 use crate::plumbing::terminal::{escape_as_single_line, print, print_diagnostic, print_line, print_raw};
 
 /// Columns of `ps`: template field name and header.
@@ -200,7 +202,7 @@ pub(super) async fn ps(global: &GlobalFlags, context: &ProjectContext, args: &Co
             let lines = rows
                 .iter()
                 .map(|row| ps_line(columns_of(row), causes.get(&row.id).map(Message::text)));
-            print(&output::format_table(&PS_COLUMNS.map(|(_, title)| title), lines))?;
+            print(&format_table(&PS_COLUMNS.map(|(_, title)| title), lines))?;
             causes::report_services(&state.stack, &args.services);
             kills.into_iter().for_each(print_diagnostic);
         }
@@ -286,7 +288,7 @@ pub(super) async fn images(global: &GlobalFlags, context: &ProjectContext, args:
         print_line(&serde_json::Value::Array(documents).to_string())?;
     } else {
         let titles = ["CONTAINER", "REPOSITORY", "TAG", "PLATFORM", "IMAGE ID", "SIZE"];
-        print(&output::format_table(&titles, lines.into_iter()))?;
+        print(&format_table(&titles, lines.into_iter()))?;
     }
     Ok(0)
 }
@@ -325,10 +327,7 @@ pub(super) async fn volumes(global: &GlobalFlags, context: &ProjectContext, args
             let rows = cells.map(|[driver, name]| vec![("Driver", driver), ("Name", name)]);
             OutputTemplate::new(format)?.print(&columns, rows.collect())?;
         }
-        Some(_) | None => print(&output::format_table(
-            &columns.map(|(_, title)| title),
-            cells.map(Vec::from),
-        ))?,
+        Some(_) | None => print(&format_table(&columns.map(|(_, title)| title), cells.map(Vec::from)))?,
     }
     Ok(0)
 }
@@ -356,7 +355,7 @@ pub(super) async fn top(context: &ProjectContext, services: &[String]) -> Outcom
         }
     }
     let titles: Vec<&str> = titles.iter().map(String::as_str).collect();
-    print(&output::format_table(&titles, lines.into_iter()))?;
+    print(&format_table(&titles, lines.into_iter()))?;
     Ok(0)
 }
 
@@ -510,7 +509,7 @@ fn print_projects(global: &GlobalFlags, args: &ProjectsArgs, projects: &Projects
             status.extend(listed.is_protected.then(|| "protected".to_owned()));
             vec![name.clone(), status.join(", "), listed.files.clone()]
         });
-        print(&output::format_table(&["NAME", "STATUS", "CONFIG FILES"], lines))?;
+        print(&format_table(&["NAME", "STATUS", "CONFIG FILES"], lines))?;
 
         for (name, listed) in projects {
             for (job, summary) in &listed.schedules {

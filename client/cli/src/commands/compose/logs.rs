@@ -23,8 +23,8 @@ use tokio::task::JoinSet;
 use super::ProjectContext;
 use super::state::{list_containers, stack_status};
 use crate::args::ComposeLogsArgs;
-use crate::commands::docker::containers::now_unix_nanos;
 use crate::commands::docker::containers::operations::{parse_tail, parse_time_flag};
+use crate::plumbing::clock::now_unix_nanos;
 use crate::plumbing::exit::{FAILED, Failure, Outcome};
 use crate::plumbing::progress::ProgressMode;
 use crate::plumbing::terminal::{eprint_line, print_raw, write_stderr_raw};
@@ -414,7 +414,7 @@ impl LogSource {
 
             // The container has restarted, so its log continues where the last run ended.
             let finished = parse_time_flag("--since", Some(&state.finished_at)).ok().flatten();
-            since = finished.unwrap_or_else(|| crate::commands::docker::containers::now_unix_seconds().to_string());
+            since = finished.unwrap_or_else(|| crate::plumbing::clock::now_unix_seconds().to_string());
             if state.restarting {
                 tokio::time::sleep(Duration::from_millis(100)).await;
             }

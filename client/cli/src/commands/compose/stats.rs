@@ -14,6 +14,7 @@ use super::ProjectContext;
 use super::operations::{container_display_name, service_containers};
 use crate::args::{ComposeStatsArgs, GlobalFlags, Output};
 use crate::commands::docker::stats::{SAMPLE_INTERVAL, Sampled, print_stats};
+use crate::commands::usage;
 use crate::plumbing::exit::{Failure, Outcome};
 use crate::plumbing::terminal::{print_diagnostic, print_raw};
 
@@ -29,6 +30,10 @@ type Samples = BTreeMap<String, ContainerStats>;
 
 /// Follows the containers on a terminal, also through updates. Scripts get one round.
 pub(super) async fn stats(global: &GlobalFlags, context: &ProjectContext, args: &ComposeStatsArgs) -> Outcome {
+    if let Some(period) = usage::Period::of(&args.recorded) {
+        return usage::print_project(global, &context.client, period, &context.name, &args.services).await;
+    }
+
     let follows = !args.no_stream && global.output == Output::Text && std::io::stdout().is_terminal();
     let mut containers = selected(context, args).await?;
     if containers.is_empty() {

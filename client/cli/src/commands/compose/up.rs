@@ -22,7 +22,7 @@ use super::state::ProjectState;
 use super::writers::WriterCheck;
 use super::{binds, conversion, plain_forecast, print_warnings, readiness, stack, summary};
 use crate::args::{ContainerCreationArgs, CreateArgs, ScaleArgs, UpArgs};
-use crate::commands::docker::containers::now_unix_seconds;
+use crate::plumbing::clock::now_unix_seconds;
 use crate::plumbing::exit::{self, Failure, Outcome};
 use crate::plumbing::terminal::{
     StopSignals, eprint_line, eprint_message, print_diagnostic, print_line, print_warning,

@@ -6,8 +6,8 @@ use berth_wire::network::{Backend, HostReport, Mode, NetworkReport};
 
 use crate::args::{GlobalFlags, Output};
 use crate::commands::docker::containers::engine_client;
-use crate::commands::docker::output;
 use crate::plumbing::exit::{FAILED, Outcome};
+use crate::plumbing::table::format_table;
 use crate::plumbing::terminal::{eprint_line, print, print_line, report_line};
 
 /// Local containers that are named per host, so that they do not bury the token. The rest are counted.
@@ -39,7 +39,7 @@ fn format_report(report: &NetworkReport) -> String {
     let mut text = format!("{}\n", format_setting(report));
     if !report.hosts.is_empty() {
         let header = ["NAME", "BLOCK", "MTU", "TUNNEL", "STATE"];
-        text += &output::format_table(&header, report.hosts.iter().map(|host| host_row(host, report)));
+        text += &format_table(&header, report.hosts.iter().map(|host| host_row(host, report)));
     }
     text.extend(problems(report).map(report_line));
     text

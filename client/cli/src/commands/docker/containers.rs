@@ -17,6 +17,7 @@ use serde_json::json;
 use crate::args::{GlobalFlags, InspectArgs, KillArgs, Output, PsArgs, RestartArgs, RmArgs, StopArgs};
 use crate::commands::docker::output::{self, ColumnWidth};
 use crate::commands::documents;
+use crate::plumbing::clock::now_unix_seconds;
 use crate::plumbing::exit::{self, Failure, Outcome};
 use crate::plumbing::format::OutputTemplate;
 use crate::plumbing::terminal::{print, print_diagnostic, print_line, print_raw};
@@ -96,17 +97,6 @@ pub(crate) fn parse_filters(args: &[String]) -> Result<Vec<(String, String)>, Fa
 
 pub(crate) fn column_width_mode(full: bool) -> ColumnWidth {
     if full { ColumnWidth::Full } else { ColumnWidth::Short }
-}
-
-/// The current time in Unix seconds.
-pub(crate) fn now_unix_seconds() -> i64 {
-    let since = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH);
-    since.map_or(0, |since| i64::try_from(since.as_secs()).unwrap_or(i64::MAX))
-}
-
-/// The current time in Unix nanoseconds.
-pub(crate) fn now_unix_nanos() -> i64 {
-    i64::try_from(jiff::Timestamp::now().as_nanosecond()).unwrap_or(i64::MAX)
 }
 
 pub(crate) async fn stop(global: &GlobalFlags, args: StopArgs) -> Outcome {

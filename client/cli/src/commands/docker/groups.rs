@@ -21,6 +21,7 @@ use crate::commands::docker::{build, cluster_network, containers, images, output
 use crate::commands::documents;
 use crate::plumbing::exit::{self, Failure, Outcome};
 use crate::plumbing::format::OutputTemplate;
+use crate::plumbing::table::format_table;
 use crate::plumbing::terminal::{print_diagnostic, print_line, print_raw};
 
 /// Runs one of Docker's top-level commands, or a subcommand of one of its groups.
@@ -262,7 +263,7 @@ async fn list_volumes(global: &GlobalFlags, args: ListArgs) -> Outcome {
         return Ok(0);
     }
     let lines = rows.iter().map(|row| vec![row.driver.clone(), row.name.clone()]);
-    let table = || output::format_table(&["DRIVER", "VOLUME NAME"], lines);
+    let table = || format_table(&["DRIVER", "VOLUME NAME"], lines);
     print_list(global, args.quiet, &rows, |row| row.name.clone(), table)
 }
 
@@ -326,7 +327,7 @@ async fn list_networks(global: &GlobalFlags, args: ListArgs) -> Outcome {
         let id = output::format_id(&row.id, width);
         vec![id, row.name.clone(), row.driver.clone(), row.scope.clone()]
     });
-    let table = || output::format_table(&["NETWORK ID", "NAME", "DRIVER", "SCOPE"], lines);
+    let table = || format_table(&["NETWORK ID", "NAME", "DRIVER", "SCOPE"], lines);
     print_list(
         global,
         args.quiet,

@@ -11,8 +11,9 @@ use tokio::io::{AsyncRead, ReadBuf};
 
 use crate::args::{GlobalFlags, ImagesArgs, ImportArgs, Output, RmiArgs, TagArgs};
 use crate::commands::docker::containers::files::split_name_and_tag;
-use crate::commands::docker::containers::{column_width_mode, engine_client, now_unix_seconds, print_list};
+use crate::commands::docker::containers::{column_width_mode, engine_client, print_list};
 use crate::commands::docker::output;
+use crate::plumbing::clock::now_unix_seconds;
 use crate::plumbing::exit::{self, Failure, Outcome};
 use crate::plumbing::format::OutputTemplate;
 use crate::plumbing::terminal::{print_diagnostic, print_line};

@@ -3,11 +3,10 @@
 use berth_wire::clock::at_second;
 use berth_wire::docker::{ContainerSummary, ImageHistoryItem, ImageSummary, PortSummary, SearchResult, SystemInfo};
 use berth_wire::message;
-use berth_wire::message::printable;
 use berth_wire::{duration, size};
-use comfy_table::{Table, presets};
 
 use crate::plumbing::format::Row;
+use crate::plumbing::table::TextTable;
 
 /// Length of a truncated ID.
 const SHORT_ID_LEN: usize = 12;
@@ -260,15 +259,6 @@ pub(crate) fn image_table(rows: &[ImageSummary], width: ColumnWidth, digests: bo
     table.render()
 }
 
-/// Formats rows as a table with a header.
-pub(crate) fn format_table(header: &[&str], lines: impl Iterator<Item = Vec<String>>) -> String {
-    let mut table = TextTable::new(header);
-    for line in lines {
-        table.add_row(line);
-    }
-    table.render()
-}
-
 /// Formats the engine's system information.
 pub(crate) fn format_info(info: &SystemInfo) -> String {
     let lines = [
@@ -353,29 +343,6 @@ pub(crate) fn format_ports(ports: &[PortSummary]) -> String {
     texts.join(", ")
 }
 
-/// A table with one line for each row, whatever its cells contain.
-struct TextTable(Table);
-
-impl TextTable {
-    fn new(header: &[&str]) -> Self {
-        let mut table = Table::new();
-        table.load_style(presets::NOTHING);
-        table.set_header(header.iter().map(|title| printable(title)));
-        for column in table.column_iter_mut() {
-            column.set_padding((0, 3));
-        }
-        Self(table)
-    }
-
-    fn add_row(&mut self, cells: impl IntoIterator<Item = String>) {
-        self.0.add_row(cells.into_iter().map(|cell| printable(&cell)));
-    }
-
-    fn render(&self) -> String {
-        self.0.trim_fmt() + "\n"
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -410,15 +377,6 @@ mod tests {
              0123456789ab   app     \"httpd -f -p 80 and …\"   5 seconds ago   Up 5 seconds   0.0.0.0:8000->80/tcp, 53/udp   web\n"
         );
         assert!(container_table(&[], ColumnWidth::Short, 0).starts_with("CONTAINER ID   IMAGE   COMMAND"));
-    }
-
-    #[test]
-    fn a_cell_stays_in_its_line_and_column() {
-        let row = vec!["a\nb\tc".to_owned(), "\u{1b}[2J\u{9b}\u{202e}".to_owned()];
-        assert_eq!(
-            format_table(&["A", "LONG"], [row].into_iter()),
-            "A         LONG\na\\nb\\tc   \\u{1b}[2J\\u{9b}\\u{202e}\n"
-        );
     }
 
     #[test]

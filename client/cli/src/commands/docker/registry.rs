@@ -13,10 +13,11 @@ use tokio::io::AsyncRead;
 use crate::args::{
     GlobalFlags, HistoryArgs, LoadArgs, LoginArgs, LogoutArgs, Output, PullArgs, PushArgs, SaveArgs, SearchArgs,
 };
-use crate::commands::docker::containers::{column_width_mode, engine_client, now_unix_seconds, parse_filters};
+use crate::commands::docker::containers::{column_width_mode, engine_client, parse_filters};
 use crate::commands::docker::docker_config;
 use crate::commands::docker::docker_config::DockerConfig;
 use crate::commands::docker::output;
+use crate::plumbing::clock::now_unix_seconds;
 use crate::plumbing::exit::{Failure, Outcome};
 use crate::plumbing::password;
 use crate::plumbing::progress::Progress;

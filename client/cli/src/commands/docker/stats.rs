@@ -8,9 +8,10 @@ use berth_wire::size;
 
 use crate::args::{GlobalFlags, Output, PauseArgs, StatsArgs, TopArgs, UnpauseArgs};
 use crate::commands::docker::containers::{engine_client, for_each_name};
-use crate::commands::docker::output::format_table;
+use crate::commands::usage;
 use crate::plumbing::exit::{Failure, Outcome};
 use crate::plumbing::format::{OutputTemplate, Row};
+use crate::plumbing::table::format_table;
 use crate::plumbing::terminal::{print, print_line};
 
 /// Interval between the two samples used to compute CPU usage.
@@ -58,6 +59,10 @@ impl Sampled {
 
 pub(crate) async fn stats(global: &GlobalFlags, args: StatsArgs) -> Outcome {
     let client = engine_client(global)?;
+    if let Some(period) = usage::Period::of(&args.recorded) {
+        return usage::print_named(global, &client, period, &args.containers).await;
+    }
+
     let names = if args.containers.is_empty() {
         let running = client.list(&ListOptions::default()).await?;
         running.into_iter().map(|row| row.id).collect()

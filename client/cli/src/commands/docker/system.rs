@@ -14,6 +14,7 @@ use crate::commands::docker::output;
 use crate::commands::documents;
 use crate::plumbing::exit::{FAILED, Outcome};
 use crate::plumbing::format::OutputTemplate;
+use crate::plumbing::table::format_table;
 use crate::plumbing::terminal::{print, print_diagnostic, print_line, print_raw};
 use crate::version::{VERSION, commit};
 
@@ -130,7 +131,7 @@ fn format_totals(usage: &DiskUsage) -> String {
             bytes.build_cache,
         ),
     ];
-    output::format_table(&["TYPE", "TOTAL", "ACTIVE", "SIZE"], lines.into_iter())
+    format_table(&["TYPE", "TOTAL", "ACTIVE", "SIZE"], lines.into_iter())
 }
 
 fn format_host_usage(hosts: &[HostDiskUsage]) -> String {
@@ -139,5 +140,5 @@ fn format_host_usage(hosts: &[HostDiskUsage]) -> String {
         let sizes = sizes.map(size::decimal);
         std::iter::once(host.name.clone()).chain(sizes).collect()
     });
-    output::format_table(&["HOST", "IMAGES", "CONTAINERS", "VOLUMES", "BUILD CACHE"], lines)
+    format_table(&["HOST", "IMAGES", "CONTAINERS", "VOLUMES", "BUILD CACHE"], lines)
 }

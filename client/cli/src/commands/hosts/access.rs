@@ -19,10 +19,11 @@ use serde_json::json;
 
 use crate::args::{AccessCommand, GlobalFlags, GrantArgs, Output, RoleName};
 use crate::commands::cert::{create_private_file, leaf_cert_params, set_name_and_validity};
-use crate::commands::docker::containers::{engine_client, now_unix_seconds};
-use crate::commands::docker::output::format_table;
+use crate::commands::docker::containers::engine_client;
 use crate::commands::documents;
+use crate::plumbing::clock::now_unix_seconds;
 use crate::plumbing::exit::{FAILED, Failure, Outcome};
+use crate::plumbing::table::format_table;
 use crate::plumbing::terminal::{print, print_line};
 
 const GRANTS_PATH: &str = "/berth/grants";

@@ -17,10 +17,10 @@ use tokio::time::sleep;
 
 use crate::args::{DrainArgs, GlobalFlags, Output, RebalanceArgs};
 use crate::commands::docker::containers::engine_client;
-use crate::commands::docker::output;
 use crate::commands::documents;
 use crate::commands::remedies;
 use crate::plumbing::exit::{FAILED, Failure, Outcome};
+use crate::plumbing::table::format_table;
 use crate::plumbing::terminal::{confirm, eprint_message, print, print_line, print_message};
 
 /// Poll interval while waiting for containers to move to other hosts.
@@ -420,7 +420,7 @@ pub(super) async fn rebalance(global: &GlobalFlags, args: &RebalanceArgs) -> Out
         let lines = moves
             .iter()
             .map(|planned| vec![planned.names.join(", "), planned.from.clone(), planned.to.clone()]);
-        print(&output::format_table(&["CONTAINERS", "FROM", "TO"], lines))?;
+        print(&format_table(&["CONTAINERS", "FROM", "TO"], lines))?;
     }
 
     let mut sources = Vec::new();

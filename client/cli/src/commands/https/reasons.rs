@@ -5,7 +5,7 @@ use std::time::UNIX_EPOCH;
 use berth_wire::duration;
 use berth_wire::https::{HttpsReport, ReasonReport};
 
-use crate::commands::docker::output::format_table;
+use crate::plumbing::table::format_table;
 use crate::plumbing::terminal::report_line;
 
 /// Further rows are only counted. JSON has them.

@@ -4,7 +4,7 @@ use berth_wire::clock::{MINUTE_FORMAT, at_second};
 use jiff::civil::DateTime;
 use jiff::tz::TimeZone;
 
-use crate::commands::docker::containers::now_unix_seconds;
+use crate::plumbing::clock::now_unix_seconds;
 
 /// The reader's time zone and the present. All times are Unix seconds.
 #[derive(Debug)]
@@ -40,6 +40,10 @@ impl LocalClock {
         } else {
             self.dated(time)
         }
+    }
+
+    pub(crate) fn is_today(&self, time: i64) -> bool {
+        self.local(time).date() == self.local(self.now).date()
     }
 
     /// `2027-01-04 03:12`.

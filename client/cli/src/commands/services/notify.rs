@@ -23,8 +23,8 @@ use tokio::sync::mpsc;
 use tokio::time::timeout;
 
 use crate::args::{GlobalFlags, NotifyArgs};
-use crate::commands::docker::containers::now_unix_seconds;
 use crate::commands::keys::kv::StoreSession;
+use crate::plumbing::clock::now_unix_seconds;
 use crate::plumbing::exit::Outcome;
 use crate::plumbing::terminal::{StopSignals, log_store_problem, print_diagnostic};
 use backups::BackupTracker;

@@ -27,9 +27,9 @@ use serde::Serialize;
 use tokio::time::timeout;
 
 use crate::args::{GlobalFlags, WhyArgs};
-use crate::commands::docker::containers::now_unix_nanos;
 use crate::commands::keys::kv::StoreSession;
 use crate::commands::problems::{self, local_time::LocalClock};
+use crate::plumbing::clock::now_unix_nanos;
 use crate::plumbing::exit::{self, FAILED, Failure, Outcome};
 use crate::plumbing::terminal::{eprint_line, print, print_line, report_line};
 use berth_services::announce::{

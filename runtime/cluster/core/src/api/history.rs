@@ -5,17 +5,10 @@ use std::sync::Arc;
 use axum::Router;
 use axum::extract::{Query, State};
 use axum::routing::get;
-use serde::Deserialize;
+use berth_wire::history::TimelineQuery;
 
 use super::{ApiResult, json_response};
 use crate::cluster::Cluster;
-
-#[derive(Debug, Deserialize)]
-struct HistoryQuery {
-    /// In Unix seconds.
-    #[serde(default)]
-    since: i64,
-}
 
 pub(super) fn routes() -> Router<Arc<Cluster>> {
     Router::new()
@@ -23,11 +16,11 @@ pub(super) fn routes() -> Router<Arc<Cluster>> {
         .route("/berth/history/local", get(own_part))
 }
 
-async fn timeline(State(cluster): State<Arc<Cluster>>, Query(query): Query<HistoryQuery>) -> ApiResult {
+async fn timeline(State(cluster): State<Arc<Cluster>>, Query(query): Query<TimelineQuery>) -> ApiResult {
     let shows_details = true;
-    json_response(&cluster.timeline(query.since, shows_details).await)
+    json_response(&cluster.timeline(query, shows_details).await)
 }
 
-async fn own_part(State(cluster): State<Arc<Cluster>>, Query(query): Query<HistoryQuery>) -> ApiResult {
-    json_response(&cluster.own_timeline(query.since).await)
+async fn own_part(State(cluster): State<Arc<Cluster>>, Query(query): Query<TimelineQuery>) -> ApiResult {
+    json_response(&cluster.own_timeline(query).await)
 }

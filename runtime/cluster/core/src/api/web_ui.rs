@@ -13,11 +13,13 @@ use berth_cluster_model::{Container, StoredStatus};
 use berth_futures::boxed;
 use berth_wire::cluster::PlacementRow;
 use berth_wire::docker::{ContainerInspect, ContainerStats};
+use berth_wire::history::TimelineQuery;
 use berth_wire::https::RouteReport;
 use berth_wire::ids::{ContainerId, HostId, TaskId};
 use berth_wire::message::{Message, Remedies};
 use berth_wire::network::NetworkReport;
 use berth_wire::problems::{Problem, ProblemKind, ProblemList};
+use berth_wire::usage::UsageQuery;
 use http::Request;
 use http_body_util::Full;
 use serde::{Deserialize, Serialize};
@@ -30,6 +32,7 @@ use super::{ApiResult, json_response};
 use crate::cluster::problems::logs::demultiplex;
 use crate::cluster::{Cluster, JoinedHost};
 use crate::error::ClusterError;
+use crate::identity::machine::now;
 use crate::state::view::host_port;
 use crate::transport::engines::Engines;
 use crate::transport::http::{send, url_encode};
@@ -50,6 +53,8 @@ const HEALTH_TIMEOUT: Duration = Duration::from_secs(2);
 const USAGE_TIMEOUT: Duration = Duration::from_secs(2);
 /// A page of the UI's table. Further replicas are shown without their usage.
 const MAX_MEASURED_TASKS: usize = 100;
+/// A chart has at most this many points, which gives a day those of five minutes, and a month those of two hours.
+const CHART_POINTS: u32 = 400;
 
 /// One sample of a task's resources. Two of them give its share of a CPU.
 #[derive(Debug, Serialize)]
@@ -88,12 +93,14 @@ async fn data_with_details(State(cluster): State<Arc<Cluster>>, Query(query): Qu
 
 impl Cluster {
     /// Serves web UI data, as a content type and a body; `None` for an unknown path. Without `may_see_secrets`, there
-    /// are no logs, and reasons are redacted. Outside a cluster, only the first two paths exist.
+    /// are no logs, and reasons are redacted. Outside a cluster, only the first four paths exist.
     ///
     /// | path | response |
     /// |---|---|
     /// | `problems` | what needs a person |
     /// | `history/SINCE` | what has happened since a time in Unix seconds |
+    /// | `marks/SINCE` | the same without the frequent kinds |
+    /// | `usage/KIND/NAME/SECONDS` | the usage of a host, service or container in the last seconds |
     /// | empty | hosts with their containers |
     /// | `summary` | problems, hosts, expected services, the network and the routes |
     /// | `containers`, `containers/ID` | all containers; one by its full or short ID, with its placement and moves |
@@ -109,7 +116,24 @@ impl Cluster {
         let parts: Vec<&str> = path.split('/').filter(|part| !part.is_empty()).collect();
         match parts[..] {
             ["problems"] => json_body(&boxed(self.problem_list(may_see_secrets)).await),
-            ["history", since] => json_body(&boxed(self.timeline(since.parse().ok()?, may_see_secrets)).await),
+            ["history" | "marks", since] => {
+                let query = TimelineQuery {
+                    since: since.parse().ok()?,
+                    until: None,
+                    sparse: parts[0] == "marks",
+                };
+                json_body(&boxed(self.timeline(query, may_see_secrets)).await)
+            }
+            ["usage", kind, name, seconds] => {
+                let query = UsageQuery {
+                    since: now().saturating_sub(seconds.parse().ok()?),
+                    rows: CHART_POINTS,
+                    kind: Some(serde_json::from_value(kind.into()).ok()?),
+                    name: name.to_owned(),
+                    ..UsageQuery::default()
+                };
+                json_body(&boxed(self.usage_report(query)).await.ok()?)
+            }
             _ => boxed(self.cluster_data(&parts, may_see_secrets)).await,
         }
     }

@@ -4,6 +4,7 @@
 //! cost no write to the store, and recording one again changes nothing.
 
 mod memory_kills;
+mod operations;
 mod own_problems;
 mod proxy_errors;
 mod services;
@@ -18,7 +19,7 @@ use berth_history::{DAY_SECONDS, Days, Launch, Record};
 use berth_wire::duration;
 use berth_wire::history::{Entry, EntryKind};
 use berth_wire::ids::HostId;
-use berth_wire::problems::{Problem, Subject};
+use berth_wire::problems::{Problem, Subject, SubjectKind};
 use tokio::sync::watch;
 use tokio::time::timeout;
 
@@ -73,7 +74,7 @@ impl Cluster {
         self.history.stored.record(Record::new(entry, self.host_id()));
     }
 
-    fn own_name(&self) -> String {
+    pub(super) fn own_name(&self) -> String {
         let joined = self.joined();
         joined.map_or_else(|| self.settings.host_name.clone(), |joined| joined.identity.name())
     }
@@ -171,14 +172,26 @@ fn new_entry(id: String, time: i64, kind: EntryKind, subject: Subject, text: imp
         subject,
         text: text.into(),
         problem: None,
+        release: None,
         severity: None,
         details: Vec::new(),
     }
 }
 
+fn host_subject(id: &HostId, name: &str) -> Subject {
+    Subject {
+        id: Some(id.to_string()),
+        ..Subject::new(SubjectKind::Host, name)
+    }
+}
+
 /// The beginning of a problem. `prefix` says who has observed which problem.
 fn problem_began(prefix: &str, problem: &Problem, time: i64) -> Entry {
-    let (id, subject) = (format!("{prefix}/began/{time}"), problem.subject.clone());
+    let (id, mut subject) = (format!("{prefix}/began/{time}"), problem.subject.clone());
+    // An entry lacks what is affected, and the usage of a route's project is marked with the route's problems.
+    if subject.kind == SubjectKind::Route {
+        subject.stack = problem.affected.first().and_then(|service| service.stack.clone());
+    }
     Entry {
         problem: Some(problem.kind),
         severity: Some(problem.severity),

@@ -57,6 +57,30 @@ pub(crate) fn now_nanos() -> i64 {
     i64::try_from(now.as_nanos()).unwrap_or(i64::MAX)
 }
 
+/// What the machine's processors have done since its start.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct ProcessorTime {
+    pub(crate) processors: u64,
+    pub(crate) busy_micros: u64,
+    /// The time for which a hypervisor has held them back.
+    pub(crate) stolen_micros: u64,
+}
+
+pub(crate) fn processor_time() -> ProcessorTime {
+    const MICROS_PER_TICK: u64 = 10_000;
+
+    let text = std::fs::read_to_string("/proc/stat").unwrap_or_default();
+    let mut lines = text.lines().take_while(|line| line.starts_with("cpu"));
+    let mut columns = lines.next().unwrap_or_default().split_whitespace().skip(1);
+    let [user, nice, system, _idle, _iowait, irq, softirq, steal] =
+        std::array::from_fn(|_| columns.next().and_then(|ticks| ticks.parse::<u64>().ok()).unwrap_or(0));
+    ProcessorTime {
+        processors: lines.count() as u64,
+        busy_micros: (user + nice + system + irq + softirq) * MICROS_PER_TICK,
+        stolen_micros: steal * MICROS_PER_TICK,
+    }
+}
+
 /// The load average of the last minute.
 pub(crate) fn load_average() -> f64 {
     let text = std::fs::read_to_string("/proc/loadavg").unwrap_or_default();

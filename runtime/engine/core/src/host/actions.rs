@@ -50,6 +50,7 @@ use crate::host::freezes::Freezes;
 use crate::host::keys_sockets::KeysSockets;
 use crate::host::logs::{KeptLogs, LogTarget, forward_log};
 use crate::host::memory_kills::MemoryKills;
+use crate::host::meter::Meter;
 use crate::host::relays::PortProxies;
 use crate::host::rootfs_locks::RootfsLocks;
 use crate::host::roots::RootfsMounts;
@@ -125,6 +126,7 @@ pub(crate) struct SharedHostState {
     pub(crate) logs: LogDefaults,
     pub(crate) kept_logs: Arc<KeptLogs>,
     pub(crate) memory_kills: MemoryKills,
+    pub(crate) meter: Meter,
     /// Set by the recovery at the engine's start.
     pub(crate) orphans: OnceLock<Vec<orphans::Orphan>>,
 }

@@ -6,6 +6,7 @@ mod files;
 mod forward;
 mod kept;
 mod reserve;
+mod search;
 mod target;
 mod watcher;
 
@@ -25,6 +26,7 @@ use files::{LogFiles, LogPosition, ReadOutcome, ReadStart};
 pub(crate) use forward::forward_log;
 pub use kept::KeptLogs;
 pub(crate) use reserve::{ContainerLog, restore_reserve};
+pub(crate) use search::search_log;
 pub(crate) use target::LogTarget;
 use watcher::LogWatcher;
 pub(super) use watcher::register_with_tokio;
@@ -34,6 +36,9 @@ const READ_SIZE: usize = 64 * 1024;
 
 /// Size limit of a log record. The log writer splits lines at 16 KiB, and JSON escaping expands a byte to at most six.
 const MAX_RECORD_BYTES: usize = 1024 * 1024;
+
+/// The records of a long line are joined up to this size. The rest follows as further lines.
+const MAX_LINE_BYTES: usize = 64 << 10;
 
 /// Maximum batches of log output, each about [`READ_SIZE`] bytes, queued for a slow client before reading pauses.
 const MAX_QUEUED_BATCHES: usize = 4;

@@ -22,6 +22,7 @@ use crate::host::freezes::Freezes;
 use crate::host::keys_sockets::KeysSockets;
 use crate::host::logs::KeptLogs;
 use crate::host::memory_kills::MemoryKills;
+use crate::host::meter::Meter;
 use crate::host::reconcile;
 use crate::host::relays::PortProxies;
 use crate::host::rootfs_locks::RootfsLocks;
@@ -343,6 +344,7 @@ fn prepare_engine(
             },
             kept_logs: Arc::new(KeptLogs::open(&config.data_dir)),
             memory_kills: MemoryKills::open(&config.data_dir),
+            meter: Meter::default(),
             orphans: std::sync::OnceLock::new(),
         }),
     };

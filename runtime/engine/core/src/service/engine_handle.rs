@@ -9,6 +9,7 @@ mod execs;
 mod files;
 mod images;
 mod layer_jobs;
+mod log_search;
 mod log_space;
 mod networks;
 mod ownership;
@@ -18,6 +19,7 @@ mod push;
 mod volumes;
 mod wait;
 
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -27,6 +29,7 @@ use berth_relay::RelaySlots;
 use berth_wire::cluster::{CrashLoop, MemoryKill};
 use berth_wire::maps::CollectMap as _;
 use berth_wire::message::Message;
+use berth_wire::usage::{Series, Totals};
 use tokio::sync::{RwLock, mpsc, watch};
 
 use crate::host::actions::Actions;
@@ -152,6 +155,19 @@ impl EngineHandle {
         let containers = self.containers().list().await.unwrap_or_default();
         let now = clock::now();
         containers.iter().filter_map(|one| one.crash_loop(now)).collect()
+    }
+
+    /// What the containers have used since the last call, which was `millis` ago. The first call only begins to count.
+    ///
+    /// # Errors
+    /// If the engine has stopped.
+    pub async fn sample_usage(&self, millis: u64) -> Result<BTreeMap<Series, Totals>, Failure> {
+        let (containers, actions) = (self.containers().list().await?, self.actions.clone());
+        let sample = move || {
+            let meter = &actions.shared.meter;
+            meter.sample(&containers, millis, &|container| actions.load(container))
+        };
+        self.actions.run_blocking(sample).await
     }
 
     /// The logs of the tasks whose containers were removed.

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use berth_dns_protocol::write_dropped_query_metrics;
 use berth_engine::{Container, RelaySlots, Status};
 use berth_wire::prometheus::{CONTENT_TYPE, Page};
+use berth_wire::usage::{Series, SeriesKind};
 use http::StatusCode;
 
 use super::{Api, ApiResult, typed_response};
@@ -49,7 +50,7 @@ async fn write_container_metrics(page: &mut Page, api: &Api, containers: &[Arc<C
         "Restarts by the restart policy since the container was last started manually.",
     );
     for container in containers.iter().take(MAX_SAMPLED_CONTAINERS) {
-        page.sample(name, &container_labels(container), container.run.restart_count);
+        write_container_sample(page, name, container, container.run.restart_count);
     }
 
     let running = containers
@@ -67,19 +68,19 @@ async fn write_container_metrics(page: &mut Page, api: &Api, containers: &[Arc<C
         "CPU time that a running container has used, in nanoseconds.",
     );
     for (container, usage) in &samples {
-        page.sample(name, &container_labels(container), usage.cpu.total);
+        write_container_sample(page, name, container, usage.cpu.total);
     }
 
     let name = "berth_container_memory_bytes";
     page.head("gauge", name, "Memory of a running container, caches included.");
     for (container, usage) in &samples {
-        page.sample(name, &container_labels(container), usage.memory.usage);
+        write_container_sample(page, name, container, usage.memory.usage);
     }
 
     let name = "berth_container_pids";
     page.head("gauge", name, "Processes and threads of a running container.");
     for (container, usage) in &samples {
-        page.sample(name, &container_labels(container), usage.pids);
+        write_container_sample(page, name, container, usage.pids);
     }
     Ok(())
 }
@@ -169,6 +170,12 @@ fn write_kernel_tables(page: &mut Page) {
     }
 }
 
-fn container_labels(container: &Container) -> [(&'static str, &str); 2] {
-    [("name", &container.name), ("id", &container.id)]
+/// The project and service are those of `berth stats --since`.
+fn write_container_sample(page: &mut Page, name: &str, container: &Container, value: u64) {
+    let series = Series::of_container(&container.name, &container.config.labels);
+    let is_service = series.kind == SeriesKind::Service;
+    let mut labels: Vec<(&str, &str)> = vec![("name", &container.name), ("id", &container.id)];
+    labels.extend((!series.project.is_empty()).then_some(("project", series.project.as_str())));
+    labels.extend(is_service.then_some(("service", series.name.as_str())));
+    page.sample(name, &labels, value);
 }

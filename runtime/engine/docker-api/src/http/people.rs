@@ -162,8 +162,8 @@ fn is_read(method: &str, path: &str) -> bool {
                 "berth",
                 "hosts" | "crashed" | "placements" | "moves" | "authority" | "network" | "stacks" | "https"
             ]
-            | ["berth", "problems" | "history" | "client"]
-            | ["berth", "history" | "https", "local"]
+            | ["berth", "problems" | "history" | "usage" | "logs" | "client"]
+            | ["berth", "history" | "https" | "usage", "local"]
             | ["berth", "placements" | "stacks" | "releases" | "deploys" | "drains", _]
             | ["berth", "deploys", _, _]
             | ["berth", "backups", "policies", _]

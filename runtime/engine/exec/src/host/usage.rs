@@ -82,19 +82,80 @@ pub struct IoCount {
 
 /// Reads all counters of a cgroup, given its path relative to the cgroup mount.
 pub(crate) fn read_cgroup_usage(layout: &CgroupLayout, directory: &Path) -> Usage {
+    let file = |controller: &str, name: &str| read_file(layout, directory, controller, name);
     match layout {
-        CgroupLayout::V1 { .. } => {
-            let file = |controller: &str, name: &str| {
-                let mount = layout.controller(controller);
-                mount.map_or_else(String::new, |mount| read_or_empty(mount.join(directory).join(name)))
-            };
-            read_v1(&file)
-        }
-        CgroupLayout::V2 { mount, .. } => {
-            let directory = mount.join(directory);
-            read_v2(&|name: &str| read_or_empty(directory.join(name)))
-        }
+        CgroupLayout::V1 { .. } => read_v1(&file),
+        CgroupLayout::V2 { .. } => read_v2(&|name: &str| file("", name)),
     }
+}
+
+/// The few counters that are recorded of every container, all the time.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Load {
+    /// CPU time.
+    pub cpu_micros: u64,
+    /// The time for which the CPU quota has held processes back.
+    pub throttled_micros: u64,
+    /// The bytes in use without inactive page cache, as in `docker stats`.
+    pub memory: u64,
+    /// The bytes of that cache.
+    pub inactive_cache: u64,
+}
+
+/// Reads a cgroup's load from a quarter of the files that [`read_cgroup_usage`] needs; `None` if it is gone.
+pub(crate) fn read_cgroup_load(layout: &CgroupLayout, directory: &Path) -> Option<Load> {
+    let file = |controller: &str, name: &str| read_file(layout, directory, controller, name);
+    match layout {
+        CgroupLayout::V1 { .. } => load_v1(&file),
+        CgroupLayout::V2 { .. } => load_v2(&file),
+    }
+}
+
+/// The highest memory of a cgroup, with page cache. cgroup v2 has it from Linux 5.19.
+pub(crate) fn read_cgroup_peak(layout: &CgroupLayout, directory: &Path) -> Option<u64> {
+    let name = match layout {
+        CgroupLayout::V1 { .. } => "memory.max_usage_in_bytes",
+        CgroupLayout::V2 { .. } => "memory.peak",
+    };
+    parse_number(&read_file(layout, directory, "memory", name))
+}
+
+fn load_v1(file: &dyn Fn(&str, &str) -> String) -> Option<Load> {
+    let memory = parse_number(&file("memory", "memory.usage_in_bytes")).unwrap_or_default();
+    let inactive = find_value(&file("memory", "memory.stat"), "total_inactive_file").unwrap_or_default();
+    Some(Load {
+        cpu_micros: parse_number(&file("cpuacct", "cpuacct.usage"))? / NANOS_PER_MICRO,
+        throttled_micros: find_value(&file("cpu", "cpu.stat"), "throttled_time").unwrap_or_default() / NANOS_PER_MICRO,
+        memory: memory.saturating_sub(inactive),
+        inactive_cache: inactive,
+    })
+}
+
+fn load_v2(file: &dyn Fn(&str, &str) -> String) -> Option<Load> {
+    let cpu = file("cpu", "cpu.stat");
+    let memory = parse_number(&file("memory", "memory.current")).unwrap_or_default();
+    let inactive = find_value(&file("memory", "memory.stat"), "inactive_file").unwrap_or_default();
+    Some(Load {
+        cpu_micros: find_value(&cpu, "usage_usec")?,
+        throttled_micros: find_value(&cpu, "throttled_usec").unwrap_or_default(),
+        memory: memory.saturating_sub(inactive),
+        inactive_cache: inactive,
+    })
+}
+
+/// The value of one of the `name value` lines.
+fn find_value(text: &str, name: &str) -> Option<u64> {
+    let mut lines = text.lines();
+    lines.find_map(|line| parse_number(line.strip_prefix(name)?.strip_prefix(' ')?))
+}
+
+/// Reads a file of a cgroup; it is empty if the kernel lacks it.
+fn read_file(layout: &CgroupLayout, directory: &Path, controller: &str, name: &str) -> String {
+    let path = match layout {
+        CgroupLayout::V1 { .. } => layout.controller(controller).map(|mount| mount.join(directory)),
+        CgroupLayout::V2 { mount, .. } => Some(mount.join(directory)),
+    };
+    path.map_or_else(String::new, |path| read_or_empty(path.join(name)))
 }
 
 fn read_or_empty(path: PathBuf) -> String {
@@ -241,6 +302,9 @@ mod tests {
             }
             .to_owned()
         };
+        let load = load_v1(&file).unwrap();
+        assert_eq!((load.cpu_micros, load.memory), (123_456, 995));
+
         let usage = read_v1(&file);
         assert_eq!(
             (usage.cpu.total, usage.cpu.user, usage.cpu.system),
@@ -274,6 +338,10 @@ mod tests {
             }
             .to_owned()
         };
+        let load = load_v2(&|_, name| file(name)).unwrap();
+        assert_eq!((load.cpu_micros, load.throttled_micros, load.memory), (500, 8, 4084));
+        assert_eq!(load_v2(&|_, _| String::new()), None);
+
         let usage = read_v2(&file);
         assert_eq!((usage.cpu.total, usage.cpu.throttled_time), (500_000, 8_000));
         assert_eq!((usage.memory.usage, usage.memory.limit), (4096, Some(8_388_608)));

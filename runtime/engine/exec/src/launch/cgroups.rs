@@ -7,7 +7,7 @@ use berth_plan::{CgroupLayout, HostStep};
 
 use super::Launcher;
 use crate::error::ExecError;
-use crate::host::{self, Freezer, Usage};
+use crate::host::{self, Freezer, Load, Usage};
 use crate::host_info::cgroup_layout;
 use crate::keeper_discovery;
 use crate::timed_freeze::TimedFreeze;
@@ -74,6 +74,18 @@ impl Launcher {
     /// When the host's cgroup layout cannot be determined.
     pub fn usage(&self, group: &Path) -> Result<Usage, ExecError> {
         Ok(host::usage(&cgroup_layout()?, group))
+    }
+
+    /// Reads a container's load; `None` if it has no cgroup.
+    #[must_use]
+    pub fn load(&self, group: &Path) -> Option<Load> {
+        host::read_cgroup_load(&cgroup_layout().ok()?, group)
+    }
+
+    /// The highest memory of a container's run, with page cache; `None` if the kernel does not keep that.
+    #[must_use]
+    pub fn memory_peak(&self, group: &Path) -> Option<u64> {
+        host::read_cgroup_peak(&cgroup_layout().ok()?, group)
     }
 
     /// The host PIDs of a container's processes, unordered.

@@ -15,10 +15,10 @@ use serde_json::json;
 
 use crate::args::{GlobalFlags, Output, ReleasesArgs};
 use crate::commands::compose::state::{ProjectState, percent_encode};
-use crate::commands::docker::containers::now_unix_seconds;
-use crate::commands::docker::output::format_table;
 use crate::commands::documents;
+use crate::plumbing::clock::now_unix_seconds;
 use crate::plumbing::exit::{Failure, Outcome};
+use crate::plumbing::table::format_table;
 use crate::plumbing::terminal::{print, print_diagnostic, print_line};
 
 /// A release in the list.

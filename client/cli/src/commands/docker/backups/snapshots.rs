@@ -14,10 +14,10 @@ use serde_json::Value;
 
 use crate::args::{GlobalFlags, Output};
 use crate::commands::docker::containers::engine_client;
-use crate::commands::docker::output::format_table;
 use crate::commands::documents;
 use crate::commands::remedies;
 use crate::plumbing::exit::{FAILED, Failure, Outcome, new_route_failure};
+use crate::plumbing::table::format_table;
 use crate::plumbing::terminal::{
     as_single_line, eprint_message, escape_as_single_line, laid_out, print, print_diagnostic, print_line, report_line,
     require_confirmation, write_stderr,

@@ -6,11 +6,13 @@ use berth_wire::docker::{EventMessage, Stream};
 use serde_json::json;
 
 use super::time_args::to_unix_timestamp;
-use super::{engine_client, for_each_name, now_unix_nanos, parse_filters};
+use super::{engine_client, for_each_name, parse_filters};
 use crate::args::{
     EventsArgs, GlobalFlags, LogsArgs, MaintenanceArgs, Output, PortArgs, RenameArgs, UpdateContainerArgs, WaitArgs,
 };
 use crate::commands::docker::run_request::update_request;
+use crate::commands::log_search;
+use crate::plumbing::clock::now_unix_nanos;
 use crate::plumbing::exit::{self, Failure, Outcome};
 use crate::plumbing::format::OutputTemplate;
 use crate::plumbing::terminal::{print_diagnostic, print_entry, print_line, print_warning, write_frame};
@@ -51,7 +53,10 @@ pub(crate) async fn logs(global: &GlobalFlags, args: LogsArgs) -> Outcome {
     };
 
     let client = engine_client(global)?;
-    let inspected = client.inspect(&args.container).await?;
+    let Some(container) = &args.container else {
+        return log_search::run(global, &client, &args, &options).await;
+    };
+    let inspected = client.inspect(container).await?;
     let frames = client.logs(&inspected.id, &options).await?;
     if let Some(begins) = frames.rotated_until() {
         print_warning(berth_wire::logs::rotation_notice(begins));

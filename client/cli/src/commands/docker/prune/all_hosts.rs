@@ -10,9 +10,9 @@ use serde_json::{Value, json};
 use super::{PruneKind, confirmation_prompt, remove_unused};
 use crate::args::{GlobalFlags, Output, PruneArgs};
 use crate::commands::docker::containers::parse_filters;
-use crate::commands::docker::output::format_table;
 use crate::commands::documents;
 use crate::plumbing::exit::{FAILED, Failure, Outcome, error_message};
+use crate::plumbing::table::format_table;
 use crate::plumbing::terminal::{confirm_removal, print, print_diagnostic, print_line};
 
 /// The part of `/info` that only the cluster socket fills.

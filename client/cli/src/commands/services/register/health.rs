@@ -10,7 +10,7 @@ use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
 use crate::args::{ServiceAddress, ServiceCheck, ServiceFlags};
-use crate::commands::docker::containers::now_unix_nanos;
+use crate::plumbing::clock::now_unix_nanos;
 use crate::plumbing::shell;
 
 /// Initial check interval, doubled until a check passes, so that a new service becomes discoverable quickly.

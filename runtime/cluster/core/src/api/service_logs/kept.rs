@@ -11,7 +11,6 @@ use berth_cluster_model::services::constraints::possible_hosts_since;
 use berth_cluster_model::{Departure, State};
 use berth_futures::boxed;
 use berth_sdk::log_merge::{LogMerge, LogSink};
-use berth_wire::clock::{NANOS_PER_SECOND, render_zulu};
 use berth_wire::ids::{HostId, ServiceId};
 use berth_wire::logs::{KeptEntry, KeptFilter};
 use bytes::{Buf as _, Bytes, BytesMut};
@@ -28,6 +27,7 @@ use crate::agent::AgentState;
 use crate::agent::tasks::kept_logs::wait_for_removals;
 use crate::api::channel_body::ChannelBody;
 use crate::api::{BoolQueryParam, InCluster};
+use crate::cluster::log_search::departure_notice;
 use crate::error::ClusterError;
 use crate::local_engine::KeptEntries;
 use crate::transport::engine_api::RESPONSE_TIMEOUT;
@@ -203,15 +203,9 @@ pub(super) fn read_all_hosts(
 /// Names the hosts that have left while they may have had lines of the service. The store forgets where tasks ran.
 fn departure_notices(state: &State, service: &ServiceId, filter: &KeptFilter) -> Vec<KeptEntry> {
     let created = state.services.all.get(service).map_or(0, |service| service.created);
-    let notice = |(host, departure): (&HostId, &Departure)| {
-        let time = render_zulu(departure.time.saturating_mul(NANOS_PER_SECOND), false);
-        KeptEntry::Notice {
-            host: host.to_string(),
-            text: format!(
-                "host {}: it left the cluster at {time}, so any lines of it are gone",
-                departure.name
-            ),
-        }
+    let notice = |(host, departure): (&HostId, &Departure)| KeptEntry::Notice {
+        host: host.to_string(),
+        text: departure_notice(departure),
     };
     state.departures_since(filter.since.max(created)).map(notice).collect()
 }

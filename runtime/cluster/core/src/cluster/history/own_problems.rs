@@ -130,6 +130,7 @@ pub(super) async fn run(cluster: &Weak<Cluster>) -> Option<()> {
 async fn load(cluster: &Weak<Cluster>) -> Option<Tracker> {
     let stored = Arc::clone(&cluster.upgrade()?.history.stored);
     let query = Query {
+        is_sparse: false,
         span: Span {
             from: now() - RETENTION_SECONDS,
             until: i64::MAX,

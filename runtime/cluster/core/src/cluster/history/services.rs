@@ -63,6 +63,7 @@ fn release_entry(stack: &str, release: &Release) -> Option<Entry> {
     };
     Some(Entry {
         severity,
+        release: Some(number),
         details: Vec::from_iter((!release.who.is_empty()).then(|| format!("by {}", release.who))),
         ..new_entry(id, release.time / NANOS_PER_SECOND, kind, subject, text)
     })

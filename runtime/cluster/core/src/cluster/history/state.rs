@@ -7,11 +7,12 @@ use berth_cluster_model::{Changes, State};
 use berth_wire::history::{Entry, EntryKind};
 use berth_wire::ids::{HostId, ServiceId};
 use berth_wire::network::changed_keys;
-use berth_wire::problems::{ProblemKind, Subject, SubjectKind};
+use berth_wire::problems::ProblemKind;
 use berth_wire::releases::ReleaseOutcome;
 
+use super::operations::{container_move_entries, undated_entries};
 use super::services::{deploy_entries, latest_run, release_entries, run_entry};
-use super::{new_entry, problem_began, problem_ended};
+use super::{host_subject, new_entry, problem_began, problem_ended};
 
 #[derive(Debug, Default)]
 pub(super) struct Observer {
@@ -24,15 +25,25 @@ impl Observer {
     /// Also returns what the first state says of earlier times.
     pub(super) fn start(state: &State, now: i64) -> (Self, Vec<Entry>) {
         let mut observer = Self::default();
-        let entries = observer.advance(state, now);
+        let entries = observer.dated_entries(state, now);
         (observer, entries)
     }
 
     pub(super) fn advance(&mut self, new: &State, now: i64) -> Vec<Entry> {
+        let mut entries = undated_entries(&self.last, new, now);
+        entries.extend(self.dated_entries(new, now));
+        entries
+    }
+
+    /// Moves on to the new state, and returns the entries whose times that has.
+    fn dated_entries(&mut self, new: &State, now: i64) -> Vec<Entry> {
         let old = &std::mem::replace(&mut self.last, new.clone());
         let mut entries = Vec::new();
         for id in changed_keys(&old.hosts, &new.hosts) {
             entries.extend(host_entry(old, new, id, now));
+        }
+        for id in changed_keys(&old.status, &new.status) {
+            entries.extend(container_move_entries(old, new, id));
         }
         for stack in changed_keys(&old.services.histories, &new.services.histories) {
             entries.extend(added(old, new, &|state| release_entries(state, stack)));
@@ -98,10 +109,7 @@ fn host_entry(old: &State, new: &State, id: &HostId, now: i64) -> Option<Entry> 
         (Some(host), None) => (host, now, EntryKind::HostLeft, "left"),
         (Some(_), Some(_)) | (None, None) => return None,
     };
-    let subject = Subject {
-        id: Some(id.to_string()),
-        ..Subject::new(SubjectKind::Host, &host.name)
-    };
+    let subject = host_subject(id, &host.name);
     let text = format!("{verb} the cluster");
     Some(new_entry(format!("host/{id}/{verb}"), time, kind, subject, text))
 }
@@ -295,6 +303,50 @@ mod tests {
             ["deploy of release 1 succeeded (commit abc1234)"]
         );
         assert_eq!(host.deploy(&mut service, Change::Update, ""), ["update succeeded"]);
+    }
+
+    #[test]
+    fn drains_moves_and_restores_have_one_entry_each() {
+        let mut host = Host::default();
+        let mut write = |kind: &str, name: &str, value: Value| {
+            host.write(berth_cluster_model::keys::document_key(kind, name), &value)
+        };
+        for name in ["a", "b"] {
+            write("hosts", name, json!({ "id": name, "name": name }));
+        }
+
+        assert_eq!(write("settings", "a", json!({ "labels": { "zone": "1" } })), NOTHING);
+        assert_eq!(write("settings", "a", json!({ "availability": "drain" })), ["drained"]);
+        assert_eq!(
+            write("settings", "a", json!({ "availability": "active" })),
+            ["made active"]
+        );
+
+        let moved = |phase: &str| json!({ "id": "m", "source": "a", "target": "b", "volumes": ["db"], "phase": phase });
+        assert_eq!(write("volume-moves", "a", moved("copying")), NOTHING);
+        assert_eq!(
+            write("volume-moves", "a", moved("committed")),
+            ["moved from host a to b"]
+        );
+        assert_eq!(write("volume-moves", "a", moved("arrived")), NOTHING);
+
+        let arrival = json!({ "container": "c1", "generation": 2, "from": "a", "is_failover": true, "time": 9,
+            "milliseconds": 1 });
+        let status = |load: f64| json!({ "load": load, "monitoring": { "moves": [arrival] } });
+        assert_eq!(write("status", "b", status(0.0)), ["moved from lost host a to b"]);
+        assert_eq!(write("status", "b", status(1.0)), NOTHING);
+
+        let restore = |phase: &str| json!({ "target": "b", "volumes": { "db": { "time": -7_200 } }, "phase": phase });
+        assert_eq!(write("volume-restores", "r1", restore("downloading")), NOTHING);
+        assert_eq!(
+            write("volume-restores", "r1", restore("arrived")),
+            ["restored on host b, from a snapshot 2 h old"]
+        );
+        assert_eq!(write("volume-restores", "r1", restore("done")), NOTHING);
+        assert_eq!(
+            write("volume-restores", "r2", restore("failed")),
+            ["restore on host b failed"]
+        );
     }
 
     #[test]

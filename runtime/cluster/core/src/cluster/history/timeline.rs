@@ -1,23 +1,19 @@
 //! Merges the histories of the hosts that respond.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 use std::time::Duration;
 
 use berth_futures::boxed;
 use berth_history::{DAY_SECONDS, Loss, LossCause, Query, RETENTION_SECONDS, Span};
-use berth_wire::history::{Entry, Gap, Timeline};
-use berth_wire::ids::HostId;
+use berth_wire::history::{Entry, Gap, Timeline, TimelineQuery};
 use berth_wire::problems::SubjectKind;
-use tokio::sync::Semaphore;
-use tokio::task::JoinSet;
-use tokio::time::{Instant, timeout, timeout_at};
 
 use super::beginning_id;
 use super::own_problems::ID_PREFIX;
-use crate::cluster::{Cluster, JoinedHost};
+use crate::cluster::Cluster;
+use crate::cluster::all_hosts::Question;
 use crate::identity::machine::now;
-use crate::state::view::View;
+use crate::transport::http::BufferedResponse;
 
 /// The route of one host's part of the timeline.
 const LOCAL_HISTORY_PATH: &str = "/berth/history/local";
@@ -26,29 +22,31 @@ const LOCAL_HISTORY_PATH: &str = "/berth/history/local";
 pub(super) const MAX_ENTRIES: usize = 2_000;
 /// Further timelines wait.
 pub(super) const MAX_MERGES: usize = 4;
-/// The hosts that one timeline asks at once.
-const MAX_REQUESTS: usize = 32;
 /// After this long, a host responds with only its queue, and a gap.
 const READ_TIMEOUT: Duration = Duration::from_secs(2);
 /// A host that has not responded by then is named as missing.
 const MERGE_TIMEOUT: Duration = Duration::from_secs(3);
-/// The same for a host without a lease, which is most likely off.
-const LOST_HOST_TIMEOUT: Duration = Duration::from_millis(500);
 /// A problem of a host or the cluster that has ended sooner is left out.
 const MIN_HOST_PROBLEM_SECONDS: i64 = 10;
 
 impl Cluster {
-    /// What has happened since a time in Unix seconds, on all hosts that respond.
-    pub async fn timeline(&self, since: i64, shows_details: bool) -> Timeline {
+    /// What has happened on all hosts that respond.
+    pub async fn timeline(&self, query: TimelineQuery, shows_details: bool) -> Timeline {
         let _permit = self.history.merges.acquire().await;
-        let others = async {
-            match self.joined() {
-                Some(joined) => boxed(ask_other_hosts(&joined, since)).await,
-                None => Timeline::default(),
-            }
+        let question = Question {
+            target: format!("{LOCAL_HISTORY_PATH}?{}", query.to_query()),
+            timeout: MERGE_TIMEOUT,
+            concerns: &|_| true,
         };
-        let (own, mut timeline) = tokio::join!(boxed(self.own_timeline(since)), others);
+        let mut timeline = Timeline::default();
+        let mut receive = |_: &str, response: BufferedResponse| {
+            let part = response.json().ok();
+            part.map(|part| merge(&mut timeline, part))
+        };
+        let others = boxed(self.ask_other_hosts(question, &mut receive));
+        let (own, missing_hosts) = tokio::join!(boxed(self.own_timeline(query)), others);
 
+        timeline.missing_hosts = missing_hosts;
         merge(&mut timeline, own);
         timeline.entries = without_second_sightings(without_brief_host_problems(timeline.entries));
         timeline.missing_hosts.sort();
@@ -62,13 +60,15 @@ impl Cluster {
     }
 
     /// What this host remembers, with details.
-    pub(crate) async fn own_timeline(&self, since: i64) -> Timeline {
+    pub(crate) async fn own_timeline(&self, wanted: TimelineQuery) -> Timeline {
+        // Another host's clock may be ahead. What a wrong clock has dated even later would always come last.
+        let latest = now().saturating_add(DAY_SECONDS);
         let query = Query {
             span: Span {
-                from: since.max(now() - RETENTION_SECONDS),
-                // Another host's clock may be ahead. What a wrong clock has dated even later would always come last.
-                until: now().saturating_add(DAY_SECONDS),
+                from: wanted.since.max(now() - RETENTION_SECONDS),
+                until: wanted.until.unwrap_or(latest).min(latest),
             },
+            is_sparse: wanted.sparse,
             membership: self.host_id(),
             // The further one shows that there are more.
             limit: MAX_ENTRIES + 1,
@@ -99,52 +99,6 @@ fn gap_of(loss: &Loss, host: &str) -> Gap {
         until: loss.span.until,
         cause: cause.to_owned(),
     }
-}
-
-async fn ask_other_hosts(joined: &Arc<JoinedHost>, since: i64) -> Timeline {
-    let (view, mut timeline) = (joined.store.snapshot(), Timeline::default());
-    if !view.is_synced {
-        // No host can be asked without a view, but a member may still know their names.
-        let stale = timeout(LOST_HOST_TIMEOUT, View::read_stale(&joined.store.client)).await;
-        let stale = stale.ok().flatten().unwrap_or_default();
-        let others = stale.hosts.iter().filter(|(id, _)| **id != joined.identity.id);
-        timeline.missing_hosts = others.map(|(_, host)| host.name.clone()).collect();
-        return timeline;
-    }
-
-    let (permits, deadline) = (Arc::new(Semaphore::new(MAX_REQUESTS)), Instant::now() + MERGE_TIMEOUT);
-    let mut requests = JoinSet::new();
-    for (id, host) in view.hosts.iter().filter(|(id, _)| **id != joined.identity.id) {
-        let limit = if view.is_host_lost(id) {
-            LOST_HOST_TIMEOUT
-        } else {
-            MERGE_TIMEOUT
-        };
-        let (joined, permits, id, name) = (Arc::clone(joined), Arc::clone(&permits), id.clone(), host.name.clone());
-        requests.spawn(boxed(async move {
-            let request = async {
-                let _permit = permits.acquire().await;
-                timeout(limit, ask_host(&joined, &id, since)).await.ok()?
-            };
-            timeout_at(deadline, request).await.ok().flatten().ok_or(name)
-        }));
-    }
-
-    while let Some(outcome) = requests.join_next().await {
-        match outcome {
-            Ok(Ok(part)) => merge(&mut timeline, part),
-            Ok(Err(name)) => timeline.missing_hosts.push(name),
-            Err(error) => tracing::warn!(%error, "cannot ask a host for its history"),
-        }
-    }
-    timeline
-}
-
-/// `None` if the host does not respond in time.
-async fn ask_host(joined: &JoinedHost, host: &HostId, since: i64) -> Option<Timeline> {
-    let target = format!("{LOCAL_HISTORY_PATH}?since={since}");
-    let response = joined.engines.get(host, &target, MERGE_TIMEOUT).await.ok()?;
-    response.error_for_status().ok()?.json().ok()
 }
 
 /// Keeps the newest entries. One that hosts have with several times gets the earliest.
@@ -198,16 +152,18 @@ fn without_brief_host_problems(mut entries: Vec<Entry>) -> Vec<Entry> {
 }
 
 /// Each host without quorum records a problem for itself, and the cluster may record it too. Of the beginnings or the
-/// ends that follow each other so, the first stays, and one that is more severe.
+/// ends that follow each other so, the first stays, and one that is more severe. A record that was given another name
+/// repeats its beginning too, with the same time.
 fn without_second_sightings(mut entries: Vec<Entry>) -> Vec<Entry> {
     let mut latest = BTreeMap::new();
     entries.retain(|entry| {
         let Some(problem) = entry.problem else { return true };
         let is_by_one_host = entry.id.starts_with(ID_PREFIX);
-        let sighting = (entry.kind, entry.severity, is_by_one_host);
+        let sighting = (entry.kind, entry.severity, entry.time, is_by_one_host);
         let earlier = latest.insert((problem, entry.subject.clone()), sighting);
-        !earlier.is_some_and(|(kind, severity, was_by_one_host)| {
-            kind == entry.kind && severity >= entry.severity && (is_by_one_host || was_by_one_host)
+        !earlier.is_some_and(|(kind, severity, time, was_by_one_host)| {
+            let is_same_event = is_by_one_host || was_by_one_host || time == entry.time;
+            kind == entry.kind && severity >= entry.severity && is_same_event
         })
     });
     entries
@@ -287,6 +243,18 @@ mod tests {
         assert_eq!(
             without_second_sightings(without_brief_host_problems(entries.clone())),
             entries
+        );
+    }
+
+    #[test]
+    fn a_problem_whose_record_is_renamed_begins_once() {
+        let subject = Subject::new(SubjectKind::Service, "web");
+        let problem = Problem::new(ProblemKind::CrashLoop, subject, Severity::Warning, "keeps crashing");
+        let [first, renamed] = ["problem/a", "problem/b"].map(|name| problem_began(name, &problem, 10));
+        let ended = problem_ended(&renamed, 50);
+        assert_eq!(
+            without_second_sightings(vec![first.clone(), renamed, ended.clone()]),
+            [first, ended]
         );
     }
 

@@ -54,6 +54,11 @@ impl Actions {
         Ok(self.run_blocking(move || shared.launcher.usage(&group)).await??)
     }
 
+    /// Reads the counters that the meter needs. They are in memory, so the event loop may call it.
+    pub(crate) fn load(&self, container: &Container) -> Option<berth_exec::Load> {
+        self.shared.launcher.load(&self.cgroup_path(container))
+    }
+
     /// Takes one stats sample of a running container.
     pub(crate) async fn sample_stats(&self, container: &Arc<Container>) -> Result<Sample, Failure> {
         let (actions, container) = (self.clone(), Arc::clone(container));

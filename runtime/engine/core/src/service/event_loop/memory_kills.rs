@@ -37,6 +37,10 @@ impl EventLoop {
         }
 
         let container = &self.containers[id].container;
+        let shared = &self.actions.shared;
+        let peak = shared.launcher.memory_peak(&self.actions.cgroup_path(container));
+        shared.meter.count_memory_kills(container, count, peak);
+
         // A build tells its own client why it has failed.
         if !container.config.labels.contains_key(BUILD_CONTAINER_LABEL) {
             self.actions.shared.memory_kills.add(container, count, time);

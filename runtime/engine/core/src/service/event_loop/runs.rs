@@ -11,9 +11,13 @@ use crate::host::memory_kills::read_counter;
 use crate::model::clock;
 use crate::model::container::{Container, Ending, NetworkState, PortMapping, Status};
 use crate::model::error::{LaunchFailure, RecordError};
+use crate::model::health::HealthStatus;
 use crate::model::inputs::{AfterClaim, LaunchedContainer, PersistedLaunch, ProcessExit};
 use crate::model::lifecycle::{self, Phase};
 use crate::model::registration::InstanceState;
+
+/// A run below this has had at most four samples of its memory.
+const SHORT_RUN_NANOS: i64 = 60 * clock::NANOS_PER_SECOND;
 
 impl EventLoop {
     pub(super) fn launch(&mut self, container: &Arc<Container>) {
@@ -112,6 +116,7 @@ impl EventLoop {
         self.containers[id].run.send_modify(|run| run.running = true);
         self.restart_uptime_timer(id);
         self.watch_memory_kills(id);
+        self.actions.shared.meter.begin_run(id);
         self.publish_registrations();
         self.refresh_linked_hosts_files(id);
         self.step_lifecycle(id, lifecycle::Input::Launched);
@@ -204,6 +209,7 @@ impl EventLoop {
             self.actions.note_own_exit(&self.containers[id].container, exit.code);
         }
 
+        self.meter_exit(id, ending, duration);
         self.stop_health_checks(id);
         let mut new_kills = 0;
         let saved = self.update_and_save(id, |container| {
@@ -229,6 +235,20 @@ impl EventLoop {
             run.exit_code = exit.code;
         });
         self.step_lifecycle(id, lifecycle::Input::Exited);
+    }
+
+    /// A task is not restarted, but replaced. So its failure counts, and its stop for a failing health check.
+    fn meter_exit(&self, id: &str, ending: Ending, run_nanos: i64) {
+        let container = &self.containers[id].container;
+        let health = container.run.health.as_ref().map(|health| health.status);
+        let has_failed = ending == Ending::FailedForGood || health == Some(HealthStatus::Unhealthy);
+        let is_restart = ending == Ending::Restarted || (container.task_id().is_some() && has_failed);
+
+        let read = |container: &Container| self.actions.load(container);
+        let shared = &self.actions.shared;
+        let group = (run_nanos < SHORT_RUN_NANOS).then(|| self.actions.cgroup_path(container));
+        let read_peak = || shared.launcher.memory_peak(group.as_ref()?);
+        shared.meter.end_run(container, is_restart, &read, &read_peak);
     }
 
     /// Keeps the container's document while it restarts, so that its history shows no stop. Its keys go at once.

@@ -10,12 +10,9 @@ use std::sync::Arc;
 use berth_wire::logs::{KeptFilter, KeptLine};
 
 use super::chunks::{self, Chunk};
-use crate::host::logs::Record;
 use crate::host::logs::files::modified_at;
+use crate::host::logs::{MAX_LINE_BYTES, Record};
 use crate::model::clock::{self, NANOS_PER_SECOND};
-
-/// The records of a long line are joined up to this size. The rest follows as further lines.
-const MAX_LINE_BYTES: usize = 64 << 10;
 
 /// A part of a file that others read too.
 #[derive(Debug)]
