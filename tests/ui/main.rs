@@ -4,6 +4,7 @@
 mod access;
 mod backups;
 mod browser;
+mod charts;
 mod deploys;
 mod edits;
 mod hosts;

@@ -1,5 +1,6 @@
 // The hosts view: a table of the cluster's hosts, or one host. Without a cluster, the hosts named in registrations.
 
+import { Charts } from './charts.js';
 import { ContainerList, clusterTabs } from './containers.js';
 import { el, showOnly, untrusted, update } from './dom.js';
 import { binaryBytes, count, duration, pluralize } from './format.js';
@@ -130,17 +131,20 @@ export class Hosts {
   constructor(monitor, services, changed) {
     Object.assign(this, { monitor, services, head: el('div', {}), table: new Table('hosts', HOST_COLUMNS) });
     this.containers = new ContainerList(monitor, changed);
+    this.charts = new Charts(changed);
     this.element = el('section', { class: 'page', 'aria-label': 'Hosts' });
   }
 
   /** Discards what was read, so that it is never shown later or to another user. */
   clear() {
     this.containers.list.clear();
+    this.charts.select(null);
   }
 
   load() {
     if (route().id) this.containers.list.load();
     else this.clear();
+    this.charts.load();
   }
 
   /** @param {string} search */
@@ -160,7 +164,9 @@ export class Hosts {
       const row = hosts.find(({ host }) => host.id === id);
       update(this.head, row ?? id, () => (row ? hostDetails(row) : errorNotice('There is no such host.')));
       this.containers.render(search, id);
-      showOnly(this.element, this.head, row && this.containers.element);
+      this.charts.select(row ? { kind: 'host', name: row.host.name } : null);
+      if (row) this.charts.render();
+      showOnly(this.element, this.head, row && this.charts.element, row && this.containers.element);
     } else {
       clusterTabs(this.head, 'hosts', hosts, this.monitor.isStale);
       this.table.show(hosts, search);

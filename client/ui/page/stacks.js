@@ -1,5 +1,6 @@
 // The stacks view: a table of the cluster's services and jobs, or one with its problems, log, tasks and releases.
 
+import { Charts } from './charts.js';
 import { age } from './clock.js';
 import { logCommand } from './containers.js';
 import { deployFacts } from './deploys.js';
@@ -236,6 +237,7 @@ export class Stacks {
     this.list = new Polled(readServices, changed);
     this.log = new Polled(() => readLogTail(this.logPath, LOG_LINES), changed);
     this.usage = new Usage(changed);
+    this.charts = new Charts(changed);
     this.stack = '';
     this.history = new Polled(() => readCluster(`stacks/${encodeURIComponent(this.stack)}/releases`), changed);
     this.releases = new Table('releases', RELEASE_COLUMNS, RELEASE_COLUMNS[0]);
@@ -256,11 +258,13 @@ export class Stacks {
     this.selectLog(null);
     this.selectStack('');
     this.usage.select('');
+    this.charts.select(null);
   }
 
   load() {
     this.list.load();
     this.usage.load();
+    this.charts.load();
     if (this.logPath) this.log.load();
     if (this.stack) this.history.load();
   }
@@ -294,6 +298,7 @@ export class Stacks {
     this.renderFailure(service);
     this.selectStack(service?.stack ?? '');
     this.usage.select(service?.name ?? '');
+    this.charts.select(service ? { kind: 'service', name: service.name, stack: service.stack } : null);
     this.element.classList.toggle('stale', Boolean(error));
 
     if (service) {
@@ -322,10 +327,12 @@ export class Stacks {
     const releases = this.history.value?.releases.map((release) => releaseRow(release, service.name)) ?? [];
     if (releases.length) releases.at(-1).tone = failedReleaseTone(service.problems);
     this.releases.show(releases, search);
+    this.charts.render();
     return [
       deploys.length && this.deploys,
       live.length && this.tasks.element,
       ended.length && this.ended,
+      this.charts.element,
       this.facts,
       releases.length && this.releases.element,
     ];

@@ -37,6 +37,9 @@ const LABELS = new Map([
   ['job_run', 'job run'],
   ['host_joined', 'joined'],
   ['host_left', 'left'],
+  ['availability', 'availability'],
+  ['move', 'move'],
+  ['restore', 'restore'],
   ['out_of_memory', 'out of memory'],
   ['proxy_errors', 'proxy errors'],
 ]);

@@ -18,8 +18,8 @@ pub struct StaticAsset {
 }
 
 macro_rules! files {
-    ($($name:literal $kind:expr,)*) => {
-        [$(StaticAsset { name: $name, kind: $kind, text: include_str!(concat!("../page/", $name)) }),*]
+    ($($name:literal $kind:ident $(in $folder:literal)?,)*) => {
+        [$(StaticAsset { name: $name, kind: $kind, text: include_str!(concat!("../page/", $($folder,)? $name)) }),*]
     };
 }
 
@@ -45,6 +45,8 @@ pub const STATIC_ASSETS: &[StaticAsset] = &files! {
     "banner.js" JS_CONTENT_TYPE,
     "bytes.js" JS_CONTENT_TYPE,
     "catalog.js" JS_CONTENT_TYPE,
+    "chart.js" JS_CONTENT_TYPE,
+    "charts.js" JS_CONTENT_TYPE,
     "clock.js" JS_CONTENT_TYPE,
     "containers.js" JS_CONTENT_TYPE,
     "copy.js" JS_CONTENT_TYPE,
@@ -86,6 +88,8 @@ pub const STATIC_ASSETS: &[StaticAsset] = &files! {
     "timeline.js" JS_CONTENT_TYPE,
     "tree.js" JS_CONTENT_TYPE,
     "trouble.js" JS_CONTENT_TYPE,
+    "uPlot.iife.min.js" JS_CONTENT_TYPE in "uplot/",
+    "uPlot.min.css" CSS_CONTENT_TYPE in "uplot/",
     "unchanged.js" JS_CONTENT_TYPE,
     "usage.js" JS_CONTENT_TYPE,
     "v3-api.js" JS_CONTENT_TYPE,
@@ -147,7 +151,8 @@ mod tests {
             "localStorage",
         ];
         for file in script_assets() {
-            assert!(file.text.starts_with("// "), "{} has no header comment", file.name);
+            let has_header = file.text.starts_with("// ") || file.text.starts_with("/*! ");
+            assert!(has_header, "{} has no header comment", file.name);
             for api in forbidden {
                 assert!(!file.text.contains(api), "{}: {api}", file.name);
             }

@@ -1,4 +1,4 @@
-//! Collects the licences of third-party crates, which must accompany the binary.
+//! Collects the licences of third-party code, which must accompany the binary.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
@@ -26,7 +26,9 @@ pub(crate) fn render(messages: &[Value]) -> anyhow::Result<String> {
         })
         .filter_map(|message| message["manifest_path"].as_str().map(Path::new))
         .collect();
-    let mut notices = "Berth is built with these crates. Cargo's default registry has their sources.\n".to_owned();
+    let licence = fs::read_to_string(cargo::repository_root().join("client/ui/page/uplot/LICENSE"))?;
+    let mut notices = format!("Berth's web UI includes uPlot, from https://github.com/leeoniya/uPlot.\n\n{licence}\n");
+    notices += "Berth is built with these crates. Cargo's default registry has their sources.\n";
     let mut users = BTreeMap::<String, BTreeSet<&str>>::new();
     for manifest in manifests {
         let directory = manifest.parent().context("a manifest has no directory")?;
