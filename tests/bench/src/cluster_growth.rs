@@ -4,6 +4,7 @@
 //! in part.
 
 mod deploys;
+mod recorded_usage;
 mod testbed;
 mod usage;
 
@@ -13,6 +14,7 @@ use anyhow::ensure;
 use berth_harness::Berth;
 
 pub(crate) use self::deploys::check_levelling;
+pub(crate) use self::recorded_usage::measure_recorded_usage;
 use self::testbed::Testbed;
 use self::usage::{Cost, pause};
 use crate::delay::DelayedLink;

@@ -32,7 +32,7 @@ const SUBNET: &str = "10.238.0.0/16";
 const NETWORK_ADDRESS_POOL: &str = "base=10.240.0.0/14,size=24";
 
 /// The benchmarks that can be run individually.
-pub(crate) const BENCHMARK_NAMES: [&str; 10] = [
+pub(crate) const BENCHMARK_NAMES: [&str; 11] = [
     "containers",
     "networks",
     "keys",
@@ -43,6 +43,7 @@ pub(crate) const BENCHMARK_NAMES: [&str; 10] = [
     "churn",
     "deploys",
     "hosts",
+    "usage",
 ];
 
 /// Runs the selected benchmarks and prints each table as soon as it is ready, since the whole run takes minutes.
@@ -63,6 +64,7 @@ pub(crate) fn run(parts: &[&str]) -> anyhow::Result<()> {
             "churn" => cluster_growth::measure_churn(&berth)?,
             "deploys" => cluster_growth::check_levelling(&berth)?,
             "hosts" => cluster_growth::measure_hosts(&berth, neighbour_limit)?,
+            "usage" => cluster_growth::measure_recorded_usage(&berth)?,
             _ => bail!("{part}: the parts are {}", BENCHMARK_NAMES.join(", ")),
         }
     }
