@@ -19,7 +19,7 @@ const MAX_MILLIS: u32 = 1 << 20;
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Durations {
-    /// When the first one ended, in Unix nanoseconds. With another value the count has begun anew.
+    /// When the first one ended, in Unix nanoseconds. Another value means that the count was reset.
     pub since: u64,
     /// Their number, by the milliseconds that they took at most.
     pub counts: BTreeMap<u32, u64>,
