@@ -13,13 +13,15 @@ info:
 
     | `x-role` | with a grant | at the store's client port | at the engine's sockets |
     |---|---|---|---|
-    | `read-only` | either role | root, if authentication is on | anyone who can connect |
+    | `read-only` | any role | root, if authentication is on | anyone who can connect |
+    | `deployer` | deployer and admin | | anyone who can connect |
     | `admin` | only admin | root, if authentication is on | anyone who can connect |
-    | `keys` | only admin | users with permission for the keys | |
+    | `keys` | admin, and a deployer for its projects' keys | users with permission for the keys | |
     | `local` | nobody | | anyone who can connect |
     | `host` | nobody | nobody: only Berth itself | |
 
-    Of the first two, a host's ordinary users get only the members, their health and the problems.
+    Of `read-only` and `admin`, a host's ordinary users get only the members, their health and the problems. A grant
+    for some projects gets only theirs, and no route that shows the whole cluster.
 
     Ignore unknown fields. Operations marked `x-internal` are between hosts, and are not meant for clients.
 tags:
@@ -863,7 +865,7 @@ paths:
     post:
       operationId: forecastProject
       tags: [engine]
-      x-role: admin
+      x-role: deployer
       summary: Predict where a project runs and what each host's loss would stop, without writing or pulling
       parameters:
         - {name: name, in: path, required: true, schema: {type: string}}
@@ -964,7 +966,7 @@ paths:
     post:
       operationId: surveyHosts
       tags: [engine]
-      x-role: admin
+      x-role: deployer
       summary: Describe what each host has at these paths, and which constraints exclude it
       requestBody:
         required: true
@@ -1000,7 +1002,7 @@ paths:
     post:
       operationId: storeBinds
       tags: [engine]
-      x-role: admin
+      x-role: deployer
       summary: Replace the record of a Compose project's binds, or delete it with an empty one
       parameters:
         - {name: name, in: path, required: true, schema: {type: string}}
@@ -1016,7 +1018,7 @@ paths:
     get:
       operationId: getLocalBinds
       tags: [engine]
-      x-role: admin
+      x-role: deployer
       summary: Read the record of the binds of a Compose project that runs on this engine alone
       parameters:
         - {name: name, in: path, required: true, schema: {type: string}}
@@ -1042,7 +1044,7 @@ paths:
     post:
       operationId: stopService
       tags: [engine]
-      x-role: admin
+      x-role: deployer
       summary: Have a service stop until its next start or deploy, without waiting
       parameters:
         - {name: id, in: path, required: true, schema: {type: string}, description: A name or ID.}
@@ -1056,7 +1058,7 @@ paths:
     post:
       operationId: startService
       tags: [engine]
-      x-role: admin
+      x-role: deployer
       summary: Have the stopped or failed replicas of a service start, without waiting
       parameters:
         - {name: id, in: path, required: true, schema: {type: string}, description: A name or ID.}
@@ -1070,7 +1072,7 @@ paths:
     post:
       operationId: runScheduledJob
       tags: [engine]
-      x-role: admin
+      x-role: deployer
       summary: Begin a run of a scheduled job now, without waiting
       parameters:
         - {name: id, in: path, required: true, schema: {type: string}, description: A name or ID.}
@@ -1131,7 +1133,7 @@ paths:
     post:
       operationId: submitDeploy
       tags: [engine]
-      x-role: admin
+      x-role: deployer
       summary: Submit a deploy, which the cluster accepts as a whole and then carries out
       description: >-
         After a 4xx, nothing has changed but perhaps a pulled image. A 409 with the reason `overtaken` means that a
@@ -1174,7 +1176,7 @@ paths:
     post:
       operationId: cancelDeploy
       tags: [engine]
-      x-role: admin
+      x-role: deployer
       summary: Let the steps that have begun finish, and begin no other
       description: An unknown ID gets a cancelled result, so that no submission with it is accepted for an hour.
       parameters:
@@ -1191,7 +1193,7 @@ paths:
     post:
       operationId: promoteDeploy
       tags: [engine]
-      x-role: admin
+      x-role: deployer
       summary: Give the remaining replicas the release that the canaries run
       parameters:
         - {name: project, in: path, required: true, schema: {type: string}}
@@ -1628,6 +1630,7 @@ paths:
                 properties:
                   ca: {type: string, description: 'The cluster''s CA certificate, in PEM.'}
                   address: {type: string, description: This host's.}
+                  other_addresses: {type: array, items: {type: string}, description: Those of up to four more hosts.}
                   warnings: {type: array, items: {type: string}}
         '400': {$ref: '#/components/responses/Rejected'}
         '409': {$ref: '#/components/responses/Conflict'}
@@ -1688,7 +1691,7 @@ paths:
     get:
       operationId: countProjectKeys
       tags: [engine]
-      x-role: admin
+      x-role: deployer
       summary: Count the keys under /projects/NAME
       parameters:
         - {name: name, in: path, required: true, schema: {type: string}}
@@ -1699,7 +1702,7 @@ paths:
     delete:
       operationId: deleteProjectKeys
       tags: [engine]
-      x-role: admin
+      x-role: deployer
       summary: Delete those keys, unless the project is protected or any host may have a part of it
       parameters:
         - {name: name, in: path, required: true, schema: {type: string}}
@@ -1713,7 +1716,7 @@ paths:
     get:
       operationId: getProjectNames
       tags: [engine]
-      x-role: admin
+      x-role: deployer
       summary: Show the names that a project owns, or null
       parameters:
         - {name: name, in: path, required: true, schema: {type: string}}
@@ -1726,7 +1729,7 @@ paths:
     post:
       operationId: setProjectNames
       tags: [engine]
-      x-role: admin
+      x-role: deployer
       summary: Replace the names that a project owns
       parameters:
         - {name: name, in: path, required: true, schema: {type: string}}
@@ -1740,7 +1743,7 @@ paths:
     delete:
       operationId: deleteProjectNames
       tags: [engine]
-      x-role: admin
+      x-role: deployer
       summary: Release a project's names, unless any host has a service or container of it
       parameters:
         - {name: name, in: path, required: true, schema: {type: string}}
@@ -1978,7 +1981,7 @@ paths:
     get:
       operationId: getListeners
       tags: [engine]
-      x-role: admin
+      x-role: deployer
       x-internal: true
       summary: 'Internal: get the ports on which a container or task accepts connections'
       parameters:
@@ -1988,7 +1991,7 @@ paths:
     post:
       operationId: recordListeners
       tags: [engine]
-      x-role: admin
+      x-role: deployer
       x-internal: true
       summary: 'Internal: get those ports, and keep them beyond the container''s stop'
       parameters:
@@ -2048,6 +2051,26 @@ paths:
       responses:
         default: {description: Unspecified.}
 
+  /berth/registrations:
+    get:
+      operationId: listRegistrations
+      tags: [engine]
+      x-role: read-only
+      x-internal: true
+      summary: 'Internal: list the registrations of the caller''s projects'
+      responses:
+        default: {description: Unspecified.}
+
+  /berth/access/open-keys:
+    get:
+      operationId: getOpenKeys
+      tags: [engine]
+      x-role: admin
+      x-internal: true
+      summary: 'Internal: say whether this host serves keys to the network without authentication'
+      responses:
+        default: {description: Unspecified.}
+
   /berth/owned/{host}:
     get:
       operationId: getOwned
@@ -2076,7 +2099,7 @@ paths:
     post:
       operationId: takeNumber
       tags: [engine]
-      x-role: admin
+      x-role: deployer
       x-internal: true
       summary: 'Internal: give an up, rollback or down of a stack its number'
       parameters:
@@ -2110,7 +2133,7 @@ paths:
     get:
       operationId: listStackImages
       tags: [engine]
-      x-role: admin
+      x-role: deployer
       x-internal: true
       summary: "Internal: list the images of a stack's services and releases"
       parameters:
@@ -2122,7 +2145,7 @@ paths:
     post:
       operationId: removeStackImages
       tags: [engine]
-      x-role: admin
+      x-role: deployer
       x-internal: true
       summary: 'Internal: remove the images of a removed stack from all hosts'
       parameters:
@@ -3194,6 +3217,8 @@ components:
           additionalProperties: {type: array, items: {type: string}}
           description: For one stack, the IDs of its services' images, by name.
         has_network: {type: boolean}
+        has_own_images: {type: boolean, description: The caller is a deployer.}
+        admins_images: {type: array, items: {type: string}, description: Those of services that it may not change.}
         binds:
           description: Only for one stack, and without quorum=true.
           oneOf: [{$ref: '#/components/schemas/BindRecord'}, {type: 'null'}]
@@ -3414,7 +3439,10 @@ components:
       required: [name, role, fingerprint, expires]
       properties:
         name: {type: string}
-        role: {type: string, enum: [admin, read-only]}
+        role: {type: string, enum: [admin, deployer, read-only]}
+        projects: {type: array, items: {type: string}, description: 'Its only projects. A name may end with *.'}
+        https: {type: array, items: {type: string}, description: The names that a deployer may serve.}
+        publish: {type: array, items: {type: string}, description: The ports and ranges that a deployer may publish.}
         fingerprint: {type: string, description: 'The certificate''s SHA-256, in lower-case hex.'}
         expires: {type: integer, description: Unix seconds.}
     KeyCount:

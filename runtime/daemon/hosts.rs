@@ -24,6 +24,7 @@ use berth_node::{HostInfoFuture, HostInfoHandler, NodeConfig};
 use berth_sdk::EtcdClient;
 use berth_services::registrations::SharedServiceCache;
 use berth_wire::data::{Evidence, Standing};
+use berth_wire::grants::Projects;
 use berth_wire::log_options::LogOptions;
 use berth_wire::message;
 use berth_wire::message::{Fragment, Message, MessageError, Remedy};
@@ -261,9 +262,14 @@ async fn bind_metrics(address: Option<SocketAddr>) -> anyhow::Result<Option<TcpL
 struct ClusterWebUiPages(OnceLock<Weak<Cluster>>);
 
 impl HostInfoHandler for ClusterWebUiPages {
-    fn respond<'a>(&'a self, path: &'a str, may_see_secrets: bool) -> HostInfoFuture<'a> {
+    fn respond<'a>(
+        &'a self,
+        path: &'a str,
+        may_see_secrets: bool,
+        projects: Option<&'a Projects>,
+    ) -> HostInfoFuture<'a> {
         let cluster = self.0.get().and_then(Weak::upgrade);
-        Box::pin(async move { cluster?.web_ui_data(path, may_see_secrets).await })
+        Box::pin(async move { cluster?.web_ui_data(path, may_see_secrets, projects).await })
     }
 }
 

@@ -107,6 +107,14 @@ impl EngineContainers for InProcessEngine {
         Box::pin(async move { self.0.sample_usage(millis).await.map_err(io::Error::other) })
     }
 
+    fn set_cluster_networks(&self, networks: Vec<(std::net::IpAddr, u8)>) {
+        self.0.set_cluster_networks(networks);
+    }
+
+    fn was_delivered(&self, projects: &berth_wire::grants::Projects, id: &str) -> bool {
+        self.0.images().was_delivered(projects, id)
+    }
+
     fn search_logs(&self, search: LogSearch, service_names: BTreeMap<String, String>) -> EngineFuture<'_, FoundLines> {
         Box::pin(async move {
             self.0
@@ -157,7 +165,7 @@ impl EngineImages for InProcessEngine {
     fn load_image(&self, archive: PathBuf) -> EngineFuture<'_, ()> {
         Box::pin(async move {
             let file = std::fs::File::open(archive)?;
-            let loaded = self.0.images().load_image(file, |_, _| {}).await;
+            let loaded = self.0.images().load_image(None, file, |_, _| {}).await;
             loaded.map(drop).map_err(io::Error::other)
         })
     }

@@ -1,5 +1,6 @@
 //! `berth access`: real clients use a grant from a machine outside the cluster.
 
+mod deployers;
 mod routes;
 
 use std::net::{TcpListener, TcpStream};
@@ -76,13 +77,12 @@ fn copied_directory(hosts: &Hosts, name: &str) -> PathBuf {
     hosts.path(0, &format!("copy of {name}"))
 }
 
-/// Creates a grant, and moves its directory.
+/// Creates a grant at the last host, and moves its directory. Further flags may follow the role.
 fn grant(hosts: &Hosts, name: &str, role: &str) -> CommandOutput {
     let dir = hosts.path(0, name);
-    let output = hosts.run_berth(
-        GATEWAY,
-        &["access", "grant", name, "--role", role, "--dir", dir.to_str().unwrap()],
-    );
+    let mut arguments = vec!["access", "grant", name, "--dir", dir.to_str().unwrap(), "--role"];
+    arguments.extend(role.split_whitespace());
+    let output = hosts.run_berth(hosts.count() - 1, &arguments);
     assert_eq!(dir.exists(), output.code == 0, "{}", output.stderr);
     if dir.exists() {
         std::fs::rename(dir, copied_directory(hosts, name)).unwrap();
@@ -110,6 +110,7 @@ fn one_grant_serves_every_client_at_every_host_until_it_ends() {
     hosts.join_all();
     expect_voters(&hosts, 3);
     first_grant_opens_the_ports(&hosts);
+    grant(&hosts, "ci", "deployer --project shop").assert_fails("could change all keys");
     hosts.process(GATEWAY).stop();
     hosts.start_host_with(GATEWAY, "host3", &["--privilege-split"]);
     grant(&hosts, "eve", "read-only").ok();
@@ -223,7 +224,8 @@ fn admin_changes_everything(admin: &Laptop<'_>) {
         admin.expect(&format!("curl -s --cacert \"$1/ca.pem\" {url}"), "access grant NAME");
     }
     let log = admin.hosts.log(admin.host);
-    let line = r#"who=person:ops from=192.0.2.254 action=docker.post object="/containers/web/exec" result=ok"#;
+    let line =
+        r#"who=person:ops from=192.0.2.254 action=docker.post object="/containers/web/exec" service=web result=ok"#;
     assert!(log.contains(line) && !log.contains("action=docker.get"), "{log}");
     for action in ["grant", "revoke"] {
         let line = format!("who=person:ops from=192.0.2.254 action=access.{action} object=\"two role=admin");

@@ -9,7 +9,7 @@ use crate::{assert_no_violations, read_repository_file, repository_files};
 const ENGINE_LAYERS: [&str; 4] = ["model", "host", "service", "builder"];
 
 /// The layers of the cluster's model, lowest first.
-const CLUSTER_MODEL_LAYERS: [&[&str]; 11] = [
+const CLUSTER_MODEL_LAYERS: [&[&str]; 12] = [
     &["causes"],
     &["schema"],
     &["network"],
@@ -18,6 +18,7 @@ const CLUSTER_MODEL_LAYERS: [&[&str]; 11] = [
     &["volumes", "grants", "restore"],
     &["scheduler", "recovery"],
     &["report"],
+    &["deployers"],
     &["submit"],
     &["problems", "alerts"],
     &["tests"],

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use berth_wire::docker::{CreateRequest, EndpointSettings, NetworkingConfig};
 use berth_wire::hooks::POST_START_LABEL;
 use berth_wire::labels::NEIGHBOURS_LABEL;
+use berth_wire::reference::Reference;
 use sha2::{Digest as _, Sha256};
 
 use crate::names;
@@ -34,7 +35,10 @@ impl Project {
     /// Whether the Compose files name the service's image explicitly.
     #[must_use]
     pub fn has_explicit_image_name(&self, service: &Service) -> bool {
-        service.build.is_none() || service.image != self.default_image_name(service)
+        let default_name = self.default_image_name(service);
+        let own_default = Reference::parse(&default_name).and_then(|name| name.in_project(&self.name));
+        let is_default = service.image == default_name || own_default.is_ok_and(|own| own.to_string() == service.image);
+        service.build.is_none() || !is_default
     }
 
     /// The image name for a service without an `image` key.

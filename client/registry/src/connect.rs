@@ -20,7 +20,8 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tower_service::Service;
 
-use crate::hosts::host_without_port;
+use crate::fence::Fence;
+use crate::hosts::{RegistryOptions, host_without_port};
 use crate::trust::TlsConfigCache;
 
 /// Timeout for connecting, including the TLS handshake.
@@ -33,6 +34,8 @@ type BoxError = Box<dyn std::error::Error + Send + Sync>;
 pub(crate) struct Connector {
     trust: Arc<TlsConfigCache>,
     proxies: Arc<Matcher>,
+    options: Arc<RegistryOptions>,
+    fence: Option<Arc<Fence>>,
 }
 
 trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
@@ -85,23 +88,42 @@ impl Write for RegistryConnection {
 }
 
 impl Connector {
-    pub(crate) fn new(trust: TlsConfigCache, proxies: Arc<Matcher>) -> Self {
+    pub(crate) fn new(options: &Arc<RegistryOptions>, proxies: Arc<Matcher>, fence: Option<Arc<Fence>>) -> Self {
+        let may_log_in = fence.is_none();
         Self {
-            trust: Arc::new(trust),
+            trust: Arc::new(TlsConfigCache::new(Arc::clone(options), may_log_in)),
             proxies,
+            options: Arc::clone(options),
+            fence,
         }
     }
 
+    /// The fence that applies to a target.
+    fn fence_for(&self, uri: &Uri) -> Option<&Fence> {
+        let authority = uri.authority().map_or("", http::uri::Authority::as_str);
+        let fence = self.fence.as_deref();
+        fence.filter(|fence| !(fence.admits_registries && self.options.names(authority)))
+    }
+
     async fn connect(self, uri: Uri) -> Result<RegistryConnection, BoxError> {
+        let fence = self.fence_for(&uri);
         let Some(proxy) = proxy_for(&self.proxies, &uri) else {
-            return self.connect_direct(uri).await;
+            return self.connect_direct(uri.clone(), fence).await;
         };
+
+        // Only the proxy may be able to resolve the name.
+        if let Some(fence) = fence
+            && let Ok(addresses) = resolve(&uri).await
+        {
+            fence.check(uri.host().unwrap_or_default(), &addresses)?;
+        }
+
         let proxy_uri = proxy.uri().clone();
         if !matches!(proxy_uri.scheme_str(), Some("http" | "https")) {
             return Err(format!("proxy {proxy_uri}: only HTTP proxies are supported").into());
         }
         if uri.scheme_str() == Some("http") {
-            let connection = self.connect_direct(proxy_uri).await?;
+            let connection = self.connect_direct(proxy_uri, None).await?;
             return Ok(RegistryConnection {
                 is_proxied: true,
                 ..connection
@@ -118,13 +140,14 @@ impl Connector {
         self.tls_handshake(connection.stream.into_inner(), &uri).await
     }
 
-    async fn connect_direct(&self, uri: Uri) -> Result<RegistryConnection, BoxError> {
+    async fn connect_direct(&self, uri: Uri, fence: Option<&Fence>) -> Result<RegistryConnection, BoxError> {
         let is_secure = uri.scheme_str() == Some("https");
-        let host = host_without_port(uri.host().unwrap_or_default()).to_owned();
-        let port = uri.port_u16().unwrap_or(if is_secure { 443 } else { 80 });
-        let addresses = tokio::net::lookup_host((host.as_str(), port)).await;
-        let addresses = addresses.map_err(|error| format!("dial tcp: lookup {host}: {}", os_error_message(&error)))?;
-        let addresses: Vec<SocketAddr> = addresses.collect();
+        let (host, port) = host_and_port(&uri);
+        let addresses = resolve(&uri).await?;
+        if let Some(fence) = fence {
+            fence.check(host, &addresses)?;
+        }
+
         let stream = TcpStream::connect(addresses.as_slice()).await;
         let stream = stream.map_err(|error| format!("dial tcp {host}:{port}: {}", os_error_message(&error)))?;
         drop(stream.set_nodelay(true));
@@ -141,6 +164,19 @@ impl Connector {
         let name = ServerName::try_from(host_without_port(uri.host().unwrap_or_default()).to_owned())?;
         Ok(RegistryConnection::new(connector.connect(name, stream).await?))
     }
+}
+
+fn host_and_port(uri: &Uri) -> (&str, u16) {
+    let default_port = if uri.scheme_str() == Some("https") { 443 } else { 80 };
+    let host = host_without_port(uri.host().unwrap_or_default());
+    (host, uri.port_u16().unwrap_or(default_port))
+}
+
+async fn resolve(uri: &Uri) -> Result<Vec<SocketAddr>, BoxError> {
+    let (host, port) = host_and_port(uri);
+    let addresses = tokio::net::lookup_host((host, port)).await;
+    let addresses = addresses.map_err(|error| format!("dial tcp: lookup {host}: {}", os_error_message(&error)))?;
+    Ok(addresses.collect())
 }
 
 /// Returns the proxy for a URI. Loopback addresses are never proxied.
@@ -196,6 +232,6 @@ impl Service<Uri> for DirectConnector {
 
     fn call(&mut self, uri: Uri) -> ConnectFuture {
         let connector = self.0.clone();
-        Box::pin(async move { connector.connect_direct(uri).await })
+        Box::pin(async move { connector.connect_direct(uri, None).await })
     }
 }

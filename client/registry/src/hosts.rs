@@ -123,6 +123,13 @@ impl RegistryOptions {
         mirrors.chain(std::iter::once(upstream)).collect()
     }
 
+    /// Whether these options name a registry or mirror. A network does not count, since it has other servers too, and
+    /// neither does a host without its port.
+    pub(crate) fn names(&self, authority: &str) -> bool {
+        let mut mirrors = self.mirrors.iter().filter_map(|url| parse_mirror(url));
+        self.insecure.iter().any(|entry| entry == authority) || mirrors.any(|mirror| mirror.authority == authority)
+    }
+
     pub(crate) fn is_insecure(&self, authority: &str) -> bool {
         let host = host_without_port(authority);
         let address: Option<IpAddr> = host.parse().ok();

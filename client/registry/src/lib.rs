@@ -9,6 +9,7 @@ mod connect;
 mod credentials;
 mod downloads;
 mod error;
+mod fence;
 #[cfg(any(test, fuzzing))]
 mod fuzz;
 mod hosts;
@@ -27,6 +28,7 @@ mod uploads;
 pub use credentials::{Credentials, CredentialsError, decode_map_header, encode_map_header};
 pub use downloads::{DownloadReader, FileDownload};
 pub use error::{RegistryError, RegistryErrorKind};
+pub use fence::Fence;
 #[cfg(any(test, fuzzing))]
 pub use fuzz::check as fuzz_challenge;
 pub use hosts::{RegistryOptions, RegistryOptionsError, login_key};

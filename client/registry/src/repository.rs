@@ -24,9 +24,9 @@ use crate::auth::select_challenge;
 use crate::connect::Connector;
 use crate::credentials::Credentials;
 use crate::error::{RegistryError, RegistryErrorKind};
+use crate::fence::Fence;
 use crate::hosts::{Host, RegistryOptions, normalize_registry_name};
 use crate::requests::{RegistryRequest, empty_body, resolve_location, response_error};
-use crate::trust::TlsConfigCache;
 
 /// Timeout for response headers. It is long because pull-through registries can be slow.
 pub(crate) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -44,6 +44,8 @@ pub(crate) type Body = UnsyncBoxBody<Bytes, std::io::Error>;
 pub struct Registries {
     options: Arc<RegistryOptions>,
     proxies: Arc<Matcher>,
+    /// Set for a deployer.
+    fence: Option<Arc<Fence>>,
 }
 
 /// A repository client that uses one user's credentials.
@@ -89,6 +91,16 @@ impl Registries {
         Self {
             options: Arc::new(options),
             proxies: Arc::new(Matcher::from_env()),
+            fence: None,
+        }
+    }
+
+    /// The client for a deployer. It reaches nothing inside `fence`, and presents none of the host's certificates.
+    #[must_use]
+    pub fn outside(&self, fence: Fence) -> Self {
+        Self {
+            fence: Some(Arc::new(fence)),
+            ..self.clone()
         }
     }
 
@@ -101,10 +113,7 @@ impl Registries {
     /// Creates a client for the repository `name` in `registry`.
     #[must_use]
     pub fn repository(&self, registry: &str, name: &str, credentials: Option<Credentials>) -> Repository {
-        let connector = Connector::new(
-            TlsConfigCache::new(Arc::clone(&self.options)),
-            Arc::clone(&self.proxies),
-        );
+        let connector = Connector::new(&self.options, Arc::clone(&self.proxies), self.fence.clone());
         let client = Client::builder(TokioExecutor::new())
             .pool_timer(TokioTimer::new())
             .pool_idle_timeout(Duration::from_secs(30))

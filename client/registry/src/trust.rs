@@ -21,6 +21,8 @@ use crate::hosts::RegistryOptions;
 #[derive(Debug)]
 pub(crate) struct TlsConfigCache {
     options: Arc<RegistryOptions>,
+    /// A client certificate is the login of the host's root.
+    may_log_in: bool,
     configs: Mutex<BTreeMap<String, Arc<ClientConfig>>>,
 }
 
@@ -34,9 +36,10 @@ struct CertFiles {
 }
 
 impl TlsConfigCache {
-    pub(crate) fn new(options: Arc<RegistryOptions>) -> Self {
+    pub(crate) fn new(options: Arc<RegistryOptions>, may_log_in: bool) -> Self {
         Self {
             options,
+            may_log_in,
             configs: Mutex::default(),
         }
     }
@@ -83,7 +86,7 @@ impl TlsConfigCache {
             .dangerous()
             .with_custom_certificate_verifier(verifier);
 
-        let mut config = match files.client_cert {
+        let mut config = match files.client_cert.filter(|_| self.may_log_in) {
             None => builder.with_no_client_auth(),
             Some((cert, key)) => {
                 let read = |path: &Path| Pem::read(path).map_err(|error| error.to_string());

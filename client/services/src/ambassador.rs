@@ -15,14 +15,13 @@ use std::time::Duration;
 
 use berth_futures::boxed;
 use berth_relay::Port;
-use berth_sdk::EtcdClient;
 use tokio::net::TcpListener;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use crate::registrations::{SharedServiceCache, sync_service_cache};
+use crate::registrations::{ServiceSource, SharedServiceCache};
 pub use balancer::{BackendAddress, PortRule, TargetService, endpoints_to_proxy};
 pub use route::{Route, RouteTimeouts};
 pub use tunnel::Tunnel;
@@ -48,7 +47,7 @@ impl Ambassador {
     /// # Errors
     /// Fails if the handler for SIGUSR1, which logs statistics, cannot be installed.
     pub fn start(
-        store: EtcdClient,
+        source: ServiceSource,
         services: SharedServiceCache,
         ports: Vec<(Port, Route)>,
         metrics: Vec<TcpListener>,
@@ -65,7 +64,7 @@ impl Ambassador {
             signal(SignalKind::user_defined1())?,
             routes.clone(),
         )));
-        background.spawn(boxed(sync_service_cache(store, services)));
+        background.spawn(boxed(source.follow(services)));
 
         let (stop, stopped) = watch::channel(false);
         let mut port_tasks = JoinSet::new();

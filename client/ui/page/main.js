@@ -10,7 +10,7 @@ import { login } from './dialog.js';
 import { untrusted } from './dom.js';
 import { noServices } from './empty.js';
 import { Streams } from './follow.js';
-import { ROLE } from './grant.js';
+import { FIRST_DIRECTORY, PROJECTS, ROLE } from './grant.js';
 import { Groups } from './groups.js';
 import { Hosts } from './hosts.js';
 import { help } from './help.js';
@@ -119,13 +119,14 @@ function onEvent(event) {
 
 /** Reloads everything after missed events. */
 async function relist() {
-  const index = await minIndex([tree.reload(), catalog.loadPlain(), catalog.loadDocuments()]);
+  const catalogs = PROJECTS.length ? [] : [catalog.loadPlain(), catalog.loadDocuments()];
+  const index = await minIndex([tree.reload(), ...catalogs]);
   panel.reload();
   return index;
 }
 
 /** Loads all data and restarts the watches as the current user. */
-async function start(directory = '', pause = INITIAL_BACKOFF_MS) {
+async function start(directory = FIRST_DIRECTORY, pause = INITIAL_BACKOFF_MS) {
   const ownGeneration = (generation += 1);
   isReading = true;
   // With a grant, the certificate alone decides.
@@ -142,8 +143,7 @@ async function start(directory = '', pause = INITIAL_BACKOFF_MS) {
     );
   await Promise.all([
     track(directory, tree.enter(directory)),
-    track(PREFIX, catalog.loadPlain()),
-    track(DOCUMENTS, catalog.loadDocuments()),
+    ...(PROJECTS.length ? [] : [track(PREFIX, catalog.loadPlain()), track(DOCUMENTS, catalog.loadDocuments())]),
   ]);
   if (ownGeneration !== generation) return;
   if (isUnavailable)
@@ -237,6 +237,9 @@ function onKeyDown(event) {
   event.preventDefault();
 }
 
+for (const link of document.querySelectorAll('.top nav a')) {
+  if (PROJECTS.length && ['#/services', '#/members'].includes(link.hash)) link.hidden = true;
+}
 search.addEventListener('input', draw);
 byId('user').addEventListener('click', () => login(changeUser));
 byId('help').addEventListener('click', help);

@@ -30,12 +30,12 @@ pub const INDEX_HTML: StaticAsset = StaticAsset {
     text: include_str!("../page/page.html"),
 };
 
-/// The page for the holder of a grant with this role, which offers only what the role allows.
+/// The page for the holder of a grant, which offers only what that allows. `projects` is empty unless it is limited to
+/// some, and has only characters that need no escaping.
 #[must_use]
-pub fn index_html_for(role: &str) -> String {
-    INDEX_HTML
-        .text
-        .replacen("data-role=\"\"", &format!("data-role=\"{role}\""), 1)
+pub fn index_html_for(role: &str, projects: &str) -> String {
+    let attributes = format!("data-role=\"{role}\" data-projects=\"{projects}\"");
+    INDEX_HTML.text.replacen("data-role=\"\"", &attributes, 1)
 }
 
 /// The assets that the UI page loads.
@@ -137,7 +137,9 @@ mod tests {
 
     #[test]
     fn the_page_names_the_role_of_a_grant() {
-        assert!(index_html_for("read-only").contains(r#"<html lang="en" data-role="read-only">"#));
+        assert!(
+            index_html_for("read-only", "a").contains(r#"<html lang="en" data-role="read-only" data-projects="a">"#)
+        );
     }
 
     #[test]

@@ -7,6 +7,7 @@ use std::net::{IpAddr, Ipv4Addr};
 
 use serde::{Deserialize, Serialize};
 
+use crate::grants::{GrantScope, Projects};
 pub use callers::{CallingContainer, LocalEngine};
 
 /// The name of the keys API in every container.
@@ -49,13 +50,34 @@ pub struct LocalUser {
     pub uid: Option<u32>,
 }
 
-/// The name and role of a grant.
+/// The name and rights of a grant.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Person {
     /// The name given to `berth access grant`.
     pub name: String,
     /// What the person may do.
     pub role: Role,
+    /// The projects to which the grant is limited, if any.
+    #[serde(flatten)]
+    pub scope: GrantScope,
+}
+
+impl Person {
+    /// The only projects that the person sees; `None` for a grant that covers the cluster.
+    #[must_use]
+    pub fn projects(&self) -> Option<&Projects> {
+        let is_limited = self.role == Role::Deployer || !self.scope.projects.is_empty();
+        is_limited.then_some(&self.scope.projects)
+    }
+}
+
+impl Identity {
+    /// As [`Person::projects`]. `None` also for a caller who is no person.
+    #[must_use]
+    pub fn projects(&self) -> Option<&Projects> {
+        let Self::Person(person) = self else { return None };
+        person.projects()
+    }
 }
 
 /// What a person may do.
@@ -64,6 +86,8 @@ pub struct Person {
 pub enum Role {
     /// The store's root, and root on all hosts.
     Admin,
+    /// Deploys and operates the stacks of some projects, without any right on a host.
+    Deployer,
     /// Reads keys, lists and logs.
     ReadOnly,
 }
@@ -72,6 +96,7 @@ impl fmt::Display for Role {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Role::Admin => "admin",
+            Role::Deployer => "deployer",
             Role::ReadOnly => "read-only",
         })
     }

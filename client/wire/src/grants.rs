@@ -1,7 +1,10 @@
 //! The documents of a grant, and the ports that it opens.
 
+mod scope;
+
 use serde::{Deserialize, Serialize};
 
+pub use self::scope::{GrantScope, PROJECTS_PARAMETER, Projects, check_https_name, check_project, parse_ports};
 use crate::access::Role;
 use crate::cluster::DIRECTORY;
 
@@ -9,6 +12,8 @@ use crate::cluster::DIRECTORY;
 pub const KEYS_PORT: u16 = 3379;
 /// The access port of the Docker API for all hosts.
 pub const DOCKER_PORT: u16 = 3377;
+/// The bridge that each host has for the build steps of deployers.
+pub const BUILD_NETWORK: &str = "berth-deployers";
 /// The longest common name that X.509 allows.
 const MAX_NAME_BYTES: usize = 64;
 
@@ -23,6 +28,9 @@ pub struct Grant {
     pub fingerprint: String,
     /// The end of the grant, in Unix seconds.
     pub expires: i64,
+    /// The projects to which it is limited, if any.
+    #[serde(flatten)]
+    pub scope: GrantScope,
 }
 
 impl Grant {
@@ -46,6 +54,9 @@ pub struct GrantResponse {
     pub ca: String,
     /// The advertised address of the host that responds.
     pub address: String,
+    /// Those of some other hosts, for when that one is off.
+    #[serde(default)]
+    pub other_addresses: Vec<String>,
     /// Names the hosts that do not serve the grant, or that serve keys without one.
     pub warnings: Vec<String>,
 }

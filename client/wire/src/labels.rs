@@ -1,6 +1,7 @@
 //! The labels on whose meaning Compose, the scheduler and the engine must agree.
 
 pub mod known;
+pub mod proxies;
 
 use std::collections::BTreeMap;
 
@@ -32,6 +33,9 @@ pub const LINKS_LABEL: &str = "berth.compose.links";
 pub const ANY_SERVICE: &str = "*";
 /// The label of services and containers that names their stack.
 pub const STACK_LABEL: &str = "com.docker.stack.namespace";
+/// On the containers, volumes and networks that a deployer has caused: their project. No other project adopts them, and
+/// such a container has its names only within that project (ADR 58).
+pub const OWNER_LABEL: &str = "berth.owner";
 /// The service label with a job's schedule.
 pub const CRON_LABEL: &str = "berth.cron";
 /// The service label with the volumes of which all replicas use one copy.
@@ -64,4 +68,13 @@ pub fn has_label(labels: &BTreeMap<String, String>, wanted: &str) -> bool {
 pub fn deployed_project<'a>(label: impl Fn(&str) -> Option<&'a str>) -> Option<&'a str> {
     let is_one_off = label(ONE_OFF_LABEL).is_some_and(|value| value.eq_ignore_ascii_case("true"));
     label(COMPOSE_PROJECT_LABEL).filter(|_| !is_one_off)
+}
+
+/// Why a project cannot take a volume or network, such as `volume data`, whose [`OWNER_LABEL`] is another project.
+#[must_use]
+pub fn adoption_error(object: &str, owner: &str) -> String {
+    format!(
+        "{object} belongs to project {owner}, whose deployer can read and change it. Choose another name. To share \
+         it on purpose, declare it external"
+    )
 }

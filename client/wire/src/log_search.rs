@@ -26,6 +26,8 @@ pub struct LogSearch {
     pub ignore_case: bool,
     /// Only this many of the newest matches.
     pub tail: Option<usize>,
+    /// Unless it is empty, the only [projects](crate::grants::Projects) to search.
+    pub projects: String,
 }
 
 impl LogSearch {
@@ -36,7 +38,8 @@ impl LogSearch {
         let grep = utf8_percent_encode(&self.grep, NON_ALPHANUMERIC);
         let until = self.until.map(|time| format!("&until={time}")).unwrap_or_default();
         let tail = self.tail.map(|lines| format!("&tail={lines}")).unwrap_or_default();
-        format!("since={since}&grep={grep}&ignore_case={ignore_case}{until}{tail}")
+        let projects = utf8_percent_encode(&self.projects, NON_ALPHANUMERIC);
+        format!("since={since}&grep={grep}&ignore_case={ignore_case}&projects={projects}{until}{tail}")
     }
 }
 
@@ -237,6 +240,7 @@ mod tests {
                 grep: grep.to_owned(),
                 ignore_case,
                 tail,
+                projects: String::new(),
             });
             for (time, text) in [(4, "ÄRGER aab"), (1, "Ärger"), (3, "a.b"), (2, "Ärger\n"), (5, "Ärger")] {
                 matches.offer("web", false, text, || time);

@@ -204,6 +204,13 @@ impl ProblemList {
 }
 
 impl Subject {
+    /// The project that it is, or belongs to.
+    #[must_use]
+    pub fn project(&self) -> Option<&str> {
+        let own_name = (self.kind == SubjectKind::Stack).then_some(self.name.as_str());
+        self.stack.as_deref().or(own_name)
+    }
+
     /// A subject without an ID or stack.
     #[must_use]
     pub fn new(kind: SubjectKind, name: impl Into<String>) -> Self {

@@ -1,5 +1,7 @@
 //! Parses and normalizes image references: `[registry/]repository[:tag][@digest]`.
 
+mod projects;
+
 use std::fmt;
 
 use crate::oci::is_digest;

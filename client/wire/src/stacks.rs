@@ -29,6 +29,12 @@ pub struct StackStatus {
     pub former_host_ids: Vec<String>,
     /// Whether the cluster network is on.
     pub has_network: bool,
+    /// Whether the caller is a deployer, whose images have [the project's names](crate::reference::Reference::in_project).
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub has_own_images: bool,
+    /// For a deployer: the names of the images of those services that only an admin may change.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub admins_images: BTreeSet<String>,
     /// The host that responded.
     pub host_id: String,
     /// Whether the request came through the cluster socket.

@@ -29,6 +29,10 @@ pub struct Request<'a> {
     pub action: &'a str,
     /// The key or path.
     pub object: &'a str,
+    /// The object's project, if that is known. An ID means nothing once its container is gone.
+    pub project: &'a str,
+    /// Likewise its service, or else its container's name.
+    pub service: &'a str,
 }
 
 impl<'a> Request<'a> {
@@ -47,6 +51,8 @@ impl<'a> Request<'a> {
             from: client.address,
             action,
             object,
+            project: "",
+            service: "",
         }
     }
 
@@ -79,7 +85,14 @@ impl fmt::Display for Request<'_> {
         if let Some(from) = self.from {
             write!(f, " from={from}")?;
         }
-        write!(f, " action={} object={:?}", Token(self.action), cut(self.object))
+        write!(f, " action={} object={:?}", Token(self.action), cut(self.object))?;
+
+        for (field, name) in [("project", self.project), ("service", self.service)] {
+            if !name.is_empty() {
+                write!(f, " {field}={}", Token(name))?;
+            }
+        }
+        Ok(())
     }
 }
 
@@ -147,10 +160,12 @@ mod tests {
             from: Some([192, 0, 2, 9].into()),
             action: "v2.set",
             object: "/a\"\nwho=host",
+            project: "",
+            service: "web result=ok",
         };
         assert_eq!(
             request.to_string(),
-            r#"who=certificate:"a result=ok" from=192.0.2.9 action=v2.set object="/a\"\nwho=host""#
+            r#"who=certificate:"a result=ok" from=192.0.2.9 action=v2.set object="/a\"\nwho=host" service="web result=ok""#
         );
     }
 

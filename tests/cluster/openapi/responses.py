@@ -118,7 +118,10 @@ def check_roles():
         body = {"writes": [{"action": "set", "key": "/role"}]} if needed == "keys" else None
         # Without this parameter, the route waits for a grant that never comes.
         target = sample(path) + ("?revoked=true" if operation["operationId"] == "awaitGrant" else "")
-        for role, is_allowed in [("read-only", needed == "read-only"), ("admin", needed != "local")]:
+        roles = [("read-only", needed == "read-only"), ("admin", needed != "local")]
+        if needed != "read-only":
+            roles.append(("deployer", needed == "deployer"))
+        for role, is_allowed in roles:
             status, kind, content = send(listener, method, target, body, role)
             context = f"{method} {path} as {role}: {status} {content}"
             if needed == "host":
@@ -346,8 +349,8 @@ def check_settings():
 
 
 OWN = next(row["host"] for row in call("listHosts", listener="engine") if row["is_own"])
-for granted in ["read-only", "admin"]:
-    berth("access", "grant", granted, "--role", granted, "--dir", f"{DIRECTORY}/{granted}")
+for granted, *flags in [["read-only"], ["admin"], ["deployer", "--project", "none"]]:
+    berth("access", "grant", granted, "--role", granted, "--dir", f"{DIRECTORY}/{granted}", *flags)
 check_methods()
 check_roles()
 check_store()

@@ -1,4 +1,4 @@
-//! Walks every Docker route as `read-only`, and as a container.
+//! Walks every Docker route as `read-only`, as a deployer, and as a container.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -20,7 +20,7 @@ const READABLE: &str = "
     /berth/crashed /berth/hosts /berth/placements /berth/placements/* /berth/moves /berth/authority /berth/drains/*
     /berth/network /berth/network/local /berth/network/path /berth/stacks /berth/stacks/* /berth/access/containers
     /berth/https /berth/https/local /berth/problems /berth/history /berth/history/local /berth/logs/*
-    /berth/usage /berth/usage/local /berth/logs";
+    /berth/usage /berth/usage/local /berth/logs /berth/registrations";
 
 /// `read-only` may GET this too, but the response is the whole program.
 const PROGRAM: &str = "/berth/client";
@@ -50,7 +50,22 @@ const DENIED: &str = "
     /berth/order/numbers/*
     /berth/unreadable /berth/unreadable/document
     /berth/listeners/* /berth/listeners/*/local
-    /berth/alerts /berth/alerts/outage";
+    /berth/alerts /berth/alerts/outage /berth/access/open-keys";
+
+/// The paths of both lists that a deployer may call with some method. Every other is denied.
+const DEPLOYERS: &str = "
+    /_ping /version /info /events /plugins /auth /build /nodes /nodes/* /exec/*/json /exec/*/start /exec/*/resize
+    /containers/json /containers/create /containers/prune /containers/* /containers/*/json /containers/*/logs
+    /containers/*/stats /containers/*/top /containers/*/changes /containers/*/start /containers/*/stop
+    /containers/*/restart /containers/*/kill /containers/*/pause /containers/*/unpause /containers/*/tunnel/*
+    /containers/*/wait /containers/*/attach /containers/*/resize /containers/*/archive /containers/*/export
+    /containers/*/exec /images/json /images/create /images/load /images/*/json /images/*/history /images/*/tag
+    /images/* /images/search /images/prune /images/get /images/*/get /images/*/push
+    /networks /networks/* /networks/create /networks/prune /volumes /volumes/* /volumes/create /volumes/prune
+    /services /services/* /services/*/logs /tasks /tasks/* /tasks/*/logs /secrets /secrets/* /configs /configs/*
+    /berth/hosts /berth/network /berth/access/containers /berth/placements/* /berth/stacks /berth/https
+    /berth/problems /berth/history /berth/usage /berth/logs /berth/logs/* /berth/registrations /berth/surveys
+    /berth/listeners/* /berth/services/*/stop /berth/services/*/start /berth/services/*/run";
 
 /// Other spellings of denied paths.
 const DISGUISED: &str = "
@@ -188,4 +203,42 @@ pub(super) fn walk(hosts: &Hosts, reader: &Laptop<'_>) {
         output.contains("ApiVersion") && output.contains("cannot GET /swarm"),
         "{output}"
     );
+}
+
+/// Calls every route with every method for each of another project's objects. Only its lists may succeed, and no
+/// response has `hidden`.
+pub(super) fn walk_as_stranger(deployer: &Laptop<'_>, objects: &[&str], hidden: &str) {
+    let paths = [READABLE, DENIED, DISGUISED].map(str::split_whitespace);
+    let mut requests = Vec::new();
+    for path in paths.into_iter().flatten() {
+        let objects = if path.contains('*') { objects } else { &[""] };
+        requests.extend(objects.iter().map(|object| (path, path.replace('*', object))));
+    }
+    let url = |(_, target): &(_, String)| format!(" \"$D/v1.41{target}?stdout=1&stream=0&all=1&since=1&until=2\"");
+    let urls: String = requests.iter().map(url).collect();
+
+    for method in ["-XGET", "--head", "-XPOST", "-XPUT", "-XDELETE"] {
+        let script = deployer.hosts.path(0, "walk.sh");
+        std::fs::write(
+            &script,
+            format!("c --path-as-is {method} -w '%{{http_code}}<end>' {urls}"),
+        )
+        .unwrap();
+        let output = deployer.ok(&format!(". '{}'", script.display()));
+        let responses = Vec::from_iter(output.split_terminator("<end>"));
+        assert_eq!(responses.len(), requests.len());
+
+        for ((path, target), response) in requests.iter().zip(responses) {
+            let is_listed = DEPLOYERS.split_whitespace().any(|known| known == *path);
+            let statuses: &[&str] = match (is_listed, path.contains('*')) {
+                (false, _) => &["403"],
+                (true, true) => &["403", "404"],
+                (true, false) => &["200", "400", "403", "404", "500"],
+            };
+            assert!(
+                statuses.iter().any(|status| response.ends_with(status)) && !response.contains(hidden),
+                "{method} {target}: {response}"
+            );
+        }
+    }
 }

@@ -20,6 +20,7 @@ mod logs;
 mod one_off;
 mod operations;
 mod other_projects;
+mod own_images;
 mod owned_names;
 mod pack;
 mod plain_forecast;
@@ -41,7 +42,9 @@ use berth_compose::stack::ProjectKind;
 use berth_compose::{LoadOptions, Project};
 use berth_sdk::EngineClient;
 
-use crate::args::{ComposeArgs, ComposeCommand, ComposePushArgs, ContainersCommand, GlobalFlags, UpArgs};
+use crate::args::{
+    ComposeArgs, ComposeCommand, ComposePushArgs, ContainerCreationArgs, ContainersCommand, GlobalFlags, UpArgs,
+};
 use crate::commands::docker::containers::engine_client;
 use crate::plumbing::exit::{Failure, Outcome};
 use crate::plumbing::progress::ProgressMode;
@@ -103,11 +106,14 @@ async fn run_with_engine(global: &GlobalFlags, args: ComposeArgs) -> Outcome {
         ComposeCommand::Ls(args) => lists::list_projects(global, &client, &args).await,
         ComposeCommand::Up(mut up_args) => {
             up_args.dry_run |= args.dry_run;
-            run_up(&client, &load_project(&load_options, &up_args.services)?, &up_args).await
+            let project = load_project(&load_options, &up_args.services)?;
+            let project = own_images::rename(&client, project, &up_args.making).await?;
+            run_up(&client, &project, &up_args).await
         }
         ComposeCommand::Create(args) => up::create(&client, &load_project(&load_options, &args.services)?, &args).await,
         ComposeCommand::Run(args) => {
             let project = load_project(&load_options, &[args.service().to_owned()])?;
+            let project = own_images::rename(&client, project, &one_off::image_args(&args)).await?;
             one_off::run(&client, &project, &args).await
         }
         ComposeCommand::Build(args) => {
@@ -292,7 +298,12 @@ async fn load_for_images(
     options: &LoadOptions,
     services: &[String],
 ) -> Result<(Project, bool), Failure> {
-    let project = load_project(options, services)?;
+    let renewal = ContainerCreationArgs {
+        build: true,
+        pull: Some("always".to_owned()),
+        ..ContainerCreationArgs::default()
+    };
+    let project = own_images::rename(client, load_project(options, services)?, &renewal).await?;
     let state = ProjectState::fetch(client, &project.name, None).await;
     let is_stack = state.is_ok_and(|state| project.kind(&state.stack, &state.plain, None) == Ok(ProjectKind::Stack));
     print_warnings(&project, is_stack);

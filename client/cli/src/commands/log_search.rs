@@ -27,6 +27,7 @@ pub(crate) async fn run(
         grep: args.grep.clone().unwrap_or_default(),
         ignore_case: args.ignore_case,
         tail: options.tail.and_then(|lines| lines.try_into().ok()),
+        ..LogSearch::default()
     };
     if search.until.is_some_and(|until| until < search.since) {
         return Err(Failure::usage("--since is later than --until"));

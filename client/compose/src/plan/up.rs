@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use berth_wire::docker::ContainerSummary;
 use berth_wire::labels::NEIGHBOURS_LABEL;
+use berth_wire::labels::{OWNER_LABEL, adoption_error};
 use berth_wire::message;
 use berth_wire::message::{Message, Remedy};
 
@@ -253,6 +254,7 @@ impl UpPlanner<'_> {
             let mut known = self.existing.networks.iter();
             if let Some(known) = known.find(|known| known.name == *name || (network.external && known.id == *name)) {
                 if !network.external {
+                    self.refuse_adoption(&format!("network {name}"), Some(&known.labels))?;
                     self.plan
                         .warnings
                         .extend(network_changes::check(&network.create, known, &static_addresses)?);
@@ -273,6 +275,16 @@ impl UpPlanner<'_> {
         Ok(())
     }
 
+    /// Fails for an object with these labels if another project's deployer has made it.
+    fn refuse_adoption(&self, object: &str, labels: Option<&BTreeMap<String, String>>) -> Result<()> {
+        match labels.and_then(|labels| labels.get(OWNER_LABEL)) {
+            Some(owner) if *owner != self.project.name => {
+                Err(ComposeError::Usage(adoption_error(object, owner).into()))
+            }
+            Some(_) | None => Ok(()),
+        }
+    }
+
     fn plan_volumes(&mut self, selected: &BTreeSet<String>) -> Result<()> {
         let services = selected.iter().filter_map(|name| self.project.services.get(name));
         self.plan_volumes_with_keys(services.flat_map(|service| &service.volumes).collect())
@@ -284,7 +296,10 @@ impl UpPlanner<'_> {
                 continue;
             };
             let name = &volume.create.name;
-            if self.existing.volumes.iter().any(|known| known.name == *name) {
+            if let Some(known) = self.existing.volumes.iter().find(|known| known.name == *name) {
+                if !volume.external {
+                    self.refuse_adoption(&format!("volume {name}"), known.labels.as_ref())?;
+                }
                 self.plan
                     .warnings
                     .extend(existing_volume_warning(volume, &self.existing.volumes).map(Message::from));

@@ -104,7 +104,8 @@ impl Project {
         }
 
         let name = &self.name;
-        let wants_stack = status.exists() || (status.has_network && self.asks_for_stack());
+        // A deployer has only stacks.
+        let wants_stack = status.exists() || status.has_own_images || (status.has_network && self.asks_for_stack());
         let mut networks = existing.networks.iter();
         let has_bridge = networks.any(|network| self.owns_network(network) && network.driver == "bridge");
         let has_plain_resources = existing.has_service_containers() || (has_bridge && wants_stack);

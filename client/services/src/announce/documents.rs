@@ -62,6 +62,9 @@ pub struct InstanceDocument {
     /// The container's stack or Compose project, if any. Unlike a tag, an image cannot set it.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub project: String,
+    /// Whether a deployer has caused it. Outside its project, it is then found only as `PROJECT_NAME`.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_confined: bool,
     /// The instance's service tags.
     pub tags: Vec<String>,
     /// Custom attributes: the container's `SERVICE_*` settings that have no reserved meaning.
@@ -309,6 +312,7 @@ pub(super) fn describe_instance(
         network: network.to_owned(),
         image: container.image.clone(),
         project: settings.project().to_owned(),
+        is_confined: container.labels.contains_key(berth_wire::labels::OWNER_LABEL),
         tags: metadata.tags,
         attributes: attributes.map(|(name, value)| (name, value.to_owned())).collect_map(),
         attributes_are_public: has_attributes,

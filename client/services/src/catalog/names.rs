@@ -21,8 +21,11 @@ pub struct Meaning {
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 enum Scope {
+    /// All instances, except a deployer's in another project.
     #[default]
     All,
+    /// The query says whose instance it means.
+    Named,
     /// The instances without a project, and those whose project is part of the name.
     Unambiguous,
     Own,
@@ -39,7 +42,7 @@ impl Meaning {
     /// The same name in all projects, for a query that names the instance or project itself.
     #[must_use]
     pub fn in_all_projects(self) -> Self {
-        let scope = Scope::All;
+        let scope = Scope::Named;
         Self { scope, ..self }
     }
 
@@ -47,8 +50,9 @@ impl Meaning {
         let instance = endpoint.instance.as_deref();
         let project = instance.and_then(|instance| instance.project.as_deref());
         match self.scope {
-            Scope::All => true,
-            Scope::Unambiguous => {
+            Scope::Named => true,
+            Scope::All if !instance.is_some_and(|instance| instance.is_confined) => true,
+            Scope::All | Scope::Unambiguous => {
                 is_alias
                     || project == caller.project()
                     || instance.is_none_or(|instance| prefix_for(instance, name).is_none())

@@ -4,13 +4,14 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::time::{Duration, Instant, SystemTime};
 
-use berth_sdk::{EtcdClient, Failures, GetOptions, KeysCall, SdkError};
+use berth_sdk::{EngineClient, EtcdClient, Failures, GetOptions, KeysCall, SdkError};
 use berth_wire::etcd::Node;
 use tokio::time::sleep;
 
 use super::cache::{DOCUMENT_TIMEOUT, SharedServiceCache, is_deletion, split_key};
 use super::instances::{ReachabilityMap, check_reachability};
 use super::journal::Deletion;
+use super::of_projects::ProjectRegistrations;
 use super::own_state::listing_of;
 use crate::announce::{MAX_REQUEST_TIMEOUT, PRIVATE_ATTRIBUTES_DIRECTORY, parse_endpoint_key};
 use crate::error_codes::UNAUTHORIZED;
@@ -41,6 +42,49 @@ enum WatchedDirectory {
     Services,
     Instances,
     PrivateAttributes,
+}
+
+/// How often a client with a grant for some projects reads their registrations, which it cannot watch.
+const PROJECTS_POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Where a cache gets the registrations.
+#[derive(Debug, Clone)]
+pub enum ServiceSource {
+    /// It follows the store.
+    Store(EtcdClient),
+    /// It polls a host for those of a grant's projects.
+    Projects(EngineClient),
+}
+
+impl ServiceSource {
+    /// Reads the keys and documents once.
+    ///
+    /// # Errors
+    /// If they cannot be read.
+    pub async fn load(&self, services: &SharedServiceCache) -> Result<(), SdkError> {
+        match self {
+            Self::Store(store) => load_instances_once(store, services).await,
+            Self::Projects(engine) => {
+                let own = ProjectRegistrations::fetch(engine).await?;
+                WatchedDirectory::Services.replace(services, Some(&own.keys), own.index);
+                WatchedDirectory::Instances.replace(services, Some(&own.instances), own.index);
+                Ok(())
+            }
+        }
+    }
+
+    /// Keeps the cache current until it is dropped.
+    pub async fn follow(self, services: SharedServiceCache) {
+        if let Self::Store(store) = self {
+            return sync_service_cache(store, services).await;
+        }
+        loop {
+            if let Err(error) = self.load(&services).await {
+                tracing::warn!(%error, "cannot read the registrations, so the last known ones are used");
+            }
+            sleep(PROJECTS_POLL_INTERVAL).await;
+        }
+    }
 }
 
 impl WatchedDirectory {

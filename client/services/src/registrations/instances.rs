@@ -54,6 +54,8 @@ pub struct InstanceInfo {
     /// False for a project's document that does not keep its private attributes apart.
     pub(crate) are_attributes_public: bool,
     pub(crate) has_private_attributes: bool,
+    /// As [`InstanceDocument::is_confined`].
+    pub(crate) is_confined: bool,
     /// Whether its addresses are on a bridge of this host.
     pub(crate) is_on_this_host: bool,
 }
@@ -110,6 +112,7 @@ impl InstanceInfo {
             attributes: attributes.clone(),
             are_attributes_public: document.attributes_are_public || document.project.is_empty(),
             has_private_attributes: document.has_private_attributes,
+            is_confined: document.is_confined,
             is_on_this_host: !document.network.is_empty() && document.network == own_network_namespace_id(),
         }
     }

@@ -74,7 +74,14 @@ const OWN_LABELS: &[&str] = &[
     "host",
     "inherited-volumes",
     "origin",
+    "owner",
 ];
+
+/// Every known label.
+pub fn names() -> impl Iterator<Item = String> {
+    let names = USER_LABELS.iter().map(|(name, _)| name).chain(OWN_LABELS);
+    names.map(|name| format!("{PREFIX}{name}"))
+}
 
 /// The level of a label for users; `None` for any other label.
 #[must_use]

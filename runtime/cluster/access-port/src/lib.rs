@@ -4,6 +4,7 @@
 
 mod connection;
 mod rejection;
+pub mod routes;
 mod tls;
 
 use std::collections::BTreeMap;
@@ -23,8 +24,8 @@ use connection::Server;
 /// A port's connections with a grant, and separately those in their handshake. Further ones with a grant get a 503;
 /// of the others, the oldest is closed.
 pub const MAX_CONNECTIONS: usize = 1_024;
-/// The request header in which the Docker port names its client to the cluster socket, as a JSON [`ClientInfo`]. It is
-/// only for the audit log and releases: any other client of that socket is root.
+/// The request header in which the Docker port names its client to the cluster socket, as a JSON [`ClientInfo`]. That
+/// socket limits a grant to its projects by it. Any other client of it is root.
 pub const CLIENT_HEADER: &str = "berth-client";
 /// Delay after a failed `accept`.
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);

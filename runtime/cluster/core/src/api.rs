@@ -5,6 +5,7 @@ mod alerts;
 mod backups;
 mod binds;
 mod channel_body;
+mod concealment;
 mod container_access;
 mod deploys;
 mod forecast;
@@ -34,6 +35,7 @@ mod problems;
 mod projects;
 mod protection;
 mod quorum;
+mod registrations;
 mod releases;
 mod secrets;
 mod service_logs;
@@ -63,6 +65,7 @@ use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::{Value, json};
 use tower_service::Service as _;
 
+use crate::caller::{Limit, client_of};
 use crate::cluster::{Cluster, JoinedHost};
 use crate::error::ClusterError;
 use crate::router::filters;
@@ -72,7 +75,10 @@ pub use placement::check_label;
 
 /// HTTP router for the cluster API.
 #[derive(Debug, Clone)]
-pub struct Api(Router);
+pub struct Api {
+    router: Router,
+    cluster: Arc<Cluster>,
+}
 
 impl Api {
     /// Creates the HTTP router for the cluster API.
@@ -132,6 +138,7 @@ impl Api {
             .merge(order::routes())
             .merge(deploys::routes())
             .merge(forecast::routes())
+            .merge(registrations::routes())
             .merge(releases::routes())
             .merge(services::routes())
             .merge(jobs::routes())
@@ -144,7 +151,10 @@ impl Api {
             .merge(unreadable::routes())
             .merge(web_ui::routes())
             .merge(volumes::routes());
-        Self(router.with_state(cluster))
+        Self {
+            router: router.with_state(Arc::clone(&cluster)),
+            cluster,
+        }
     }
 
     /// Handles a request. `path` is already decoded and has no API version prefix. Returns `None` for an unknown route.
@@ -153,9 +163,14 @@ impl Api {
         let target = format!("/{}?{}", path.join("/"), request.uri().query().unwrap_or_default());
         *request.uri_mut() = target.parse().ok()?;
 
-        let Ok(mut response) = self.0.call(request.map(Body::from)).await;
+        let limit = Limit::of(client_of(request.headers()));
+        let Ok(mut response) = self.router.call(request.map(Body::from)).await;
         if !response.status().is_success() {
             response = to_json_error(response, target.starts_with("/berth/")).await?;
+        }
+
+        if let Some((projects, joined)) = limit.projects().zip(self.cluster.joined()) {
+            response = concealment::conceal_response(&joined.store.snapshot(), projects, &target, response).await?;
         }
 
         let headers = response.headers_mut();

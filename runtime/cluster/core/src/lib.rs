@@ -36,6 +36,7 @@
 
 mod agent;
 mod api;
+mod caller;
 mod cluster;
 mod error;
 mod https;

@@ -57,6 +57,13 @@ pub trait EngineContainers {
     /// What the containers have used since the last call, which was `millis` ago. The first call only begins to count.
     fn sample_usage(&self, millis: u64) -> EngineFuture<'_, BTreeMap<Series, Totals>>;
 
+    /// Sets the addresses of the cluster's hosts and networks, which a deployer's downloads must not reach. Each has
+    /// the length of its prefix.
+    fn set_cluster_networks(&self, networks: Vec<(std::net::IpAddr, u8)>);
+
+    /// Whether a deployer of these projects has lately built or loaded the image with this ID here.
+    fn was_delivered(&self, projects: &berth_wire::grants::Projects, id: &str) -> bool;
+
     /// Searches all logs of this host. `service_names` are by ID. The lines name no host.
     fn search_logs(&self, search: LogSearch, service_names: BTreeMap<String, String>) -> EngineFuture<'_, FoundLines>;
 

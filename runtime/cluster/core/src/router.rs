@@ -18,7 +18,6 @@ use berth_futures::boxed;
 use berth_upgrade::clients::refused_client;
 use berth_wire::cluster::HostDocument;
 use berth_wire::ids::HostId;
-use berth_wire::message::Fragment as _;
 use bytes::BytesMut;
 use http::StatusCode;
 use serde::Serialize;
@@ -54,6 +53,7 @@ mod forward;
 pub(crate) mod fuzz;
 pub(crate) mod images;
 mod info;
+mod limited;
 mod lists;
 mod local_projects;
 mod merge;
@@ -275,7 +275,10 @@ impl Router {
                     boxed(self.dispatch(&head, &mut client, Ok(route))).await
                 }
                 Some(caller) => self.serve_project_request(head, &mut client, caller).await,
-                None => boxed(self.serve_request(head, &mut client)).await,
+                None => match limited::limit_of(&head).0 {
+                    Some(person) => boxed(self.serve_limited_request(head, &mut client, &person)).await,
+                    None => boxed(self.serve_request(head, &mut client)).await,
+                },
             };
             let is_reusable = match served.map_err(io::Error::downcast::<BodyTooLarge>) {
                 Ok(is_reusable) => is_reusable,
@@ -396,7 +399,7 @@ impl Router {
             Err(error) => error,
         };
 
-        let body = json!(error.to_message());
+        let body = self.error_body(head, &error);
         self.respond(head, client, error.status(), Some(&body)).await
     }
 

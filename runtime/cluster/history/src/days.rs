@@ -216,6 +216,7 @@ impl Days {
         };
         let query = Query {
             is_sparse: false,
+            projects: None,
             span,
             membership: None,
             limit: usize::MAX,

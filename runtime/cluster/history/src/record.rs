@@ -111,6 +111,8 @@ pub struct Query {
     pub membership: Option<HostId>,
     /// Leaves out the frequent kinds.
     pub is_sparse: bool,
+    /// Leaves out all that is not about these projects.
+    pub projects: Option<berth_wire::grants::Projects>,
     /// Only this many of the newest are returned.
     pub limit: usize,
 }
@@ -120,7 +122,10 @@ impl Query {
         let is_foreign =
             self.membership.is_some() && record.membership.is_some() && self.membership != record.membership;
         let is_wanted_kind = !self.is_sparse || !record.is_frequent();
-        !is_foreign && is_wanted_kind && (self.span.from..=self.span.until).contains(&record.entry.time)
+        let mut projects = self.projects.iter();
+        let is_hidden = projects.any(|projects| !projects.owns(record.entry.subject.project()));
+
+        !is_foreign && !is_hidden && is_wanted_kind && (self.span.from..=self.span.until).contains(&record.entry.time)
     }
 }
 

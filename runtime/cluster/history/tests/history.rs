@@ -143,6 +143,7 @@ fn deploys(times: Range<i64>) -> Vec<Record> {
 fn everything() -> Query {
     Query {
         is_sparse: false,
+        projects: None,
         span: Span {
             from: 0,
             until: i64::MAX,

@@ -1,16 +1,23 @@
 //! Grants: the pinned client certificates with which people use the access ports of every host.
 
-use berth_wire::grants::{DOCKER_PORT, Grant, KEYS_PORT, check_name};
+use berth_wire::access::Role;
+use berth_wire::grants::{
+    DOCKER_PORT, Grant, GrantScope, KEYS_PORT, check_https_name, check_name, check_project, parse_ports,
+};
 use berth_wire::transaction::Transaction;
 
 use crate::causes::ClusterCause;
-use crate::schema::{CommandError, State, TransactionBuilder, keys};
+use crate::schema::{CommandError, State, TransactionBuilder, keys, version};
 use crate::services::commands::service_on_port;
 
 /// Further grants are rejected, since every host rereads all of them regularly.
 const MAX_GRANTS: usize = 256;
 /// Further ones of a name are rejected, so that one transaction revokes them all.
 const MAX_GRANTS_PER_NAME: usize = 32;
+/// Each request carries its grant's lists. A grant with longer ones is rejected.
+const MAX_SCOPE_BYTES: usize = 4 << 10;
+/// The same for the lists of all grants, which one message takes to the front.
+const MAX_SCOPE_BYTES_OF_ALL: usize = 128 << 10;
 const FINGERPRINT_DIGITS: usize = 64;
 
 /// Adds a grant, and removes the expired ones of its name. `now` is in Unix seconds.
@@ -30,6 +37,11 @@ pub fn add(state: &State, grant: &Grant, now: i64) -> Result<Transaction, Comman
     }
 
     let mut writes = TransactionBuilder::default();
+    if !grant.scope.projects.is_empty() {
+        check_space(state, &grant.scope).map_err(in_context)?;
+        // An earlier release would take it for a grant of the whole cluster.
+        version::require(state, &mut writes).map_err(in_context)?;
+    }
     writes.if_missing(keys::ca_rotation());
     writes.if_missing(grant.key());
     writes.set(grant.key(), grant);
@@ -55,6 +67,38 @@ fn check_valid(grant: &Grant, now: i64) -> Result<(), CommandError> {
     if grant.expires <= now {
         return Err(CommandError::invalid("it has already expired by this host's clock"));
     }
+    check_scope(grant.role, &grant.scope).map_err(CommandError::invalid)
+}
+
+fn check_scope(role: Role, scope: &GrantScope) -> Result<(), String> {
+    let GrantScope {
+        projects,
+        https,
+        publish,
+    } = scope;
+    match role {
+        Role::Admin if !projects.is_empty() => Err("an admin has all projects: leave out --project"),
+        Role::Deployer if projects.is_empty() => Err("a deployer needs at least one --project"),
+        Role::Admin | Role::ReadOnly if !https.is_empty() || !publish.is_empty() => {
+            Err("--https and --publish are only for the role deployer")
+        }
+        Role::Admin | Role::Deployer | Role::ReadOnly => Ok(()),
+    }?;
+
+    projects.0.iter().try_for_each(|project| check_project(project))?;
+    https.iter().try_for_each(|name| check_https_name(name))?;
+    publish.iter().try_for_each(|ports| parse_ports(ports).map(drop))
+}
+
+fn check_space(state: &State, scope: &GrantScope) -> Result<(), CommandError> {
+    let size = |scope: &GrantScope| serde_json::to_vec(scope).map_or(0, |text| text.len());
+    let used: usize = state.grants.values().map(|grant| size(&grant.scope)).sum();
+    if size(scope) > MAX_SCOPE_BYTES || used + size(scope) > MAX_SCOPE_BYTES_OF_ALL {
+        return Err(CommandError::invalid(format!(
+            "a grant's lists may have {MAX_SCOPE_BYTES} bytes, and those of all grants {MAX_SCOPE_BYTES_OF_ALL}. Use \
+             patterns such as pr-*"
+        )));
+    }
     Ok(())
 }
 
@@ -64,10 +108,16 @@ fn find_conflict(state: &State, grant: &Grant, valid: &[&Grant], expired_count: 
     if state.grants.contains_key(&grant.fingerprint) {
         return Some(ClusterCause::CertificateHasGrant);
     }
-    if let Some(other) = valid.iter().find(|other| other.role != grant.role) {
+    if let Some(other) = valid
+        .iter()
+        .find(|other| other.role != grant.role || other.scope != grant.scope)
+    {
         return Some(ClusterCause::NameHasRole {
             name: grant.name.clone(),
-            role: other.role.to_string(),
+            role: match &other.scope.projects {
+                projects if projects.is_empty() => other.role.to_string(),
+                projects => format!("{} for {projects}, with its own lists", other.role),
+            },
         });
     }
     if state.grants.len() - expired_count >= MAX_GRANTS || valid.len() >= MAX_GRANTS_PER_NAME {
@@ -114,6 +164,7 @@ mod tests {
             role,
             fingerprint: format!("{number:064x}"),
             expires,
+            scope: GrantScope::default(),
         }
     }
 

@@ -20,6 +20,7 @@
 //! ```text
 //!   problems  alerts           what is wrong; what is recorded and sent of that
 //!   submit                     checks a deploy as a whole, and stores it
+//!   deployers                  what a grant for some projects may run and see
 //!   report                     explanations, previews, Docker's documents
 //!   scheduler  recovery        the round; a new cluster from a snapshot
 //!   volumes  grants  restore
@@ -34,6 +35,7 @@
 pub mod alerts;
 mod causes;
 mod containers;
+pub mod deployers;
 pub mod grants;
 pub mod network;
 mod placement;

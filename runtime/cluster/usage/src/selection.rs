@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use berth_wire::grants::Projects;
 use berth_wire::usage::{MAX_ROWS, Series, SeriesKind, UsageQuery};
 use serde::{Deserialize, Serialize};
 
@@ -47,6 +48,9 @@ pub struct Selection {
     kind: Option<SeriesKind>,
     name: String,
     project: String,
+    /// Those that the caller may see, unless that is all.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    projects: Option<Projects>,
     service: String,
 }
 
@@ -89,8 +93,15 @@ impl Selection {
             kind: query.kind,
             name: query.name,
             project: query.project,
+            projects: None,
             service: query.service,
         })
+    }
+
+    /// Leaves out the hosts, and all that belongs to none of `projects`.
+    #[must_use]
+    pub fn within(self, projects: Option<Projects>) -> Self {
+        Self { projects, ..self }
     }
 
     /// Whether the host with this name can have any of it.
@@ -118,6 +129,7 @@ impl Selection {
         }
         let is_selected = self.kind.is_none_or(|kind| kind == series.kind)
             && allows(&self.project, &series.project)
+            && self.projects.iter().all(|projects| projects.contains(&series.project))
             && allows(&self.service, &series.service);
         is_selected.then_some(series)
     }

@@ -151,6 +151,9 @@ impl Images<'_> {
         let built = builder.build_stages(&mut cache_entries).await;
         self.cache_steps(cache_entries).await;
         let image = builder.save_final_image(&built?).await?;
+        if let Some(deployer) = &builder.request.deployer {
+            self.note_delivery(&deployer.projects, &image.id);
+        }
 
         if let Some(note) = note {
             send_progress(&builder.events, BuildEvent::Note(note.to_string())).await?;
@@ -387,6 +390,7 @@ impl Builder {
             None => name,
         };
 
+        let name = &self.own_name(name)?;
         let id = match self.fetch_shared(name).await? {
             Some(SharedImage::Here { id }) => {
                 let id = self.find_or_pull(&id, name, instruction).await?;
@@ -407,6 +411,15 @@ impl Builder {
             key: id,
             arguments: Vec::new(),
         })
+    }
+
+    /// The name under which the build finds an image. A deployer's has only those of its project, and none by ID.
+    fn own_name(&self, name: &str) -> Result<String, Failure> {
+        let Some(deployer) = &self.request.deployer else {
+            return Ok(name.to_owned());
+        };
+        let own = berth_images::Reference::parse(name).and_then(|name| name.in_project(&deployer.project));
+        Ok(own.map_err(berth_images::ImageError::from)?.familiar_string())
     }
 
     async fn fetch_shared(&self, name: &str) -> Result<Option<SharedImage>, Failure> {
@@ -461,6 +474,7 @@ impl Builder {
 
     async fn pull(&self, name: &str) -> Result<(), Failure> {
         let reference = berth_images::Reference::parse(name).map_err(berth_images::ImageError::from)?;
+        let reference = reference.source();
         let credentials = self.request.credentials.iter();
         let credentials = credentials
             .filter(|(host, _)| berth_registry::login_key(host) == berth_registry::login_key(reference.registry()))

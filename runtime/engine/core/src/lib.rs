@@ -38,7 +38,9 @@ pub use host::stats::Sample;
 pub use host::transfers::{StallPolicy, TransferSlots};
 pub use host::volumes::{Lineage, MoveMark, Volume};
 pub use model::attachments::{Attachment, ContainerLink};
-pub use model::build::{BuildFailure, BuildRequest, BuildRequirements, FetchedImage, ImageSource, SharedImage};
+pub use model::build::{
+    BuildDeployer, BuildFailure, BuildRequest, BuildRequirements, FetchedImage, ImageSource, SharedImage,
+};
 pub use model::clock;
 pub use model::config::EngineConfig;
 pub use model::container::{Address, Container, ContainerRun, NetworkState, PortMapping, Status};

@@ -213,7 +213,7 @@ async fn route(api: Arc<Api>, request: Request<Body>) -> ApiResult {
         ("GET", ["info"]) => system::info(&api, request.headers()).await,
         ("POST", ["grpc"]) => buildkit::grpc(&api, &params, request),
         ("POST", ["session"]) => buildkit::session(&api, request),
-        ("POST", ["auth"]) => registry::login(&api, request).await,
+        ("POST", ["auth"]) => registry::login(&api, &params, request).await,
         ("GET", ["distribution", name @ .., "json"]) => distribution::inspect(&api, name, request.headers()).await,
         ("GET", ["events"]) => events::events(&api, &params),
 

@@ -50,7 +50,7 @@ pub use incoming::{IncomingImage, IncomingLayer};
 pub use outgoing::{OutgoingImage, OutgoingLayer};
 pub use permissions::ChmodSpec;
 pub use platform::{is_host_platform, manifest_for_host, parse_platform};
-pub use save_load::{LoadedImage, LoadedLayer, PreparedSave};
+pub use save_load::{LoadedImage, LoadedLayer, PreparedSave, check_layer};
 pub use store::{
     BuildCacheEntry, BuildTempDir, BuiltLayer, ContainerLayers, ContainerUsingImage, Image, ImageHistoryEntry,
     ImageStore, LayerPin, PendingImage, PruneLimits, RemoveImageOptions, RemovedImageItem, drop_mount_points,

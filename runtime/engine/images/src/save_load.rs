@@ -2,6 +2,7 @@
 //! format can be loaded.
 
 mod legacy_layout;
+mod projects;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
@@ -9,10 +10,12 @@ use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
 
 use berth_archive::{end_archive, file_header, padding};
+use berth_wire::grants::Projects;
 use berth_wire::oci::{Descriptor, Index, MAX_DOCUMENT, Manifest, OCI_INDEX};
 use berth_wire::reference::Reference;
 use serde::{Deserialize, Serialize};
 
+pub use self::projects::check_layer;
 use crate::archive::{Archive, TarEntryKind};
 use crate::compression::{decompress, with_read_ahead};
 use crate::disk_space::check_free_space;
@@ -108,11 +111,29 @@ impl ImageStore {
     pub fn load(
         &self,
         archive: impl Read + Send,
+        on_layer: impl FnMut(LoadedLayer<'_>),
+    ) -> Result<Vec<LoadedImage>, ImageError> {
+        self.load_for(None, archive, on_layer)
+    }
+
+    /// Like [`Self::load`]. For a deployer, the images get names of its `projects`.
+    ///
+    /// # Errors
+    /// Also if a name is that of another project.
+    pub fn load_for(
+        &self,
+        projects: Option<&Projects>,
+        archive: impl Read + Send,
         mut on_layer: impl FnMut(LoadedLayer<'_>),
     ) -> Result<Vec<LoadedImage>, ImageError> {
         let temp_dir = self.temp_path();
         let loaded = ExtractedArchive::unpack(self.throttle_reader(archive), &temp_dir).and_then(|members| {
-            let images = list_images(&members)?;
+            let mut images = list_images(&members)?;
+            if let Some(projects) = projects {
+                for image in &mut images {
+                    self.confine(projects, &members, image)?;
+                }
+            }
             images
                 .into_iter()
                 .map(|image| self.load_image(&members, image, &mut on_layer))

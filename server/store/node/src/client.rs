@@ -33,7 +33,7 @@ const MAX_BURST: Duration = Duration::from_secs(1);
 #[derive(Debug, Default)]
 pub(crate) struct Client {
     pub(crate) info: ClientInfo,
-    /// The v3 keys of a container or a read-only person.
+    /// The v3 keys of a container, or of a person who is no admin.
     ranges: Vec<Permission>,
     limits: Option<Arc<ContainerLimits>>,
     pub(crate) arrival: Arrival,
@@ -46,6 +46,10 @@ pub(crate) struct Client {
 pub(crate) enum Restricted {
     Container,
     ReadOnly,
+    /// A person with a grant for some projects.
+    Projects {
+        may_write: bool,
+    },
 }
 
 /// What all connections of a container share.
@@ -95,6 +99,7 @@ impl Client {
                     Some(containers.limits_of((scope.name.clone(), info.address))),
                 )
             }
+            Identity::Person(person) if person.projects().is_some() => (project_ranges(person), None),
             Identity::Person(_) => {
                 let all = Permission {
                     range_end: "\0".into(),
@@ -156,6 +161,9 @@ impl Client {
     pub(crate) fn restricted(&self) -> Option<Restricted> {
         match &self.info.identity {
             Identity::Container(_) => Some(Restricted::Container),
+            Identity::Person(person) if person.projects().is_some() => Some(Restricted::Projects {
+                may_write: person.role == Role::Deployer,
+            }),
             Identity::Person(Person { role, .. }) => (*role != Role::Admin).then_some(Restricted::ReadOnly),
             Identity::Anonymous | Identity::Host | Identity::Certified(_) => None,
         }
@@ -174,6 +182,10 @@ impl Client {
         match self.info.identity {
             Identity::Anonymous => ConnectionClass::Unauthenticated,
             Identity::Host => ConnectionClass::Host,
+            // So a project's deployer can fill no more of the store than its containers.
+            Identity::Person(Person {
+                role: Role::Deployer, ..
+            }) => ConnectionClass::Container,
             Identity::Certified(_) | Identity::Person(_) => ConnectionClass::User,
             Identity::Container(_) => ConnectionClass::Container,
         }
@@ -190,6 +202,9 @@ impl Client {
         match (&self.info.identity, access) {
             (Identity::Container(scope), Access::Read) => scope.may_read(path, is_tree),
             (Identity::Container(scope), Access::Write) => scope.may_write(path, is_tree),
+            (Identity::Person(person), _) if person.projects().is_some() => {
+                person.scope.projects.contain_key(path) && (access == Access::Read || person.role == Role::Deployer)
+            }
             (Identity::Person(Person { role, .. }), _) => {
                 *role == Role::Admin || access == Access::Read && !is_reserved(path)
             }
@@ -228,7 +243,14 @@ impl Client {
                     grant_remedy("ROLE")
                 )
             }
-            Identity::Person(Person { name, role }) => message!(
+            Identity::Person(Person { name, role, scope }) if !scope.projects.is_empty() => message!(
+                "person {name:?}: the role {role} cannot {what}, and has only the keys in {}. More needs another \
+                 grant: {}",
+                Vec::from_iter(scope.projects.0.iter().map(|project| format!("/projects/{project}/"))).join(", "),
+                grant_remedy("admin")
+            )
+            .with_reason(Reason::RoleTooLow),
+            Identity::Person(Person { name, role, .. }) => message!(
                 "person {name:?}: the role {role} cannot {what}. That needs another grant: {}",
                 grant_remedy("admin")
             ).with_reason(Reason::RoleTooLow),
@@ -340,6 +362,19 @@ impl Drop for AuditedChange<'_> {
 
 fn is_reserved(path: &[u8]) -> bool {
     is_within(path, RESERVED_DIRECTORY.as_bytes())
+}
+
+/// The v3 ranges of a grant for some projects.
+fn project_ranges(person: &Person) -> Vec<Permission> {
+    let kind = match person.role {
+        Role::Deployer => PermissionType::ReadWrite,
+        Role::Admin | Role::ReadOnly => PermissionType::Read,
+    };
+    let ranges = person.scope.projects.key_prefixes().map(|prefix| Permission {
+        range_end: prefix_end(prefix.as_bytes()),
+        ..entry_range(&prefix, kind)
+    });
+    ranges.collect()
 }
 
 /// The v3 range of a scope's entry.

@@ -7,6 +7,7 @@ use crate::tls::NodeTls;
 use crate::token_expiry::TokenLifetime;
 use berth_access::{LocalUsers, WebPages};
 use berth_dns_protocol::SrvDiscovery;
+use berth_wire::grants::Projects;
 use berth_wire::problems::ProblemList;
 use berth_wire::prometheus::Page;
 use std::net::SocketAddr;
@@ -117,8 +118,14 @@ pub type HostInfoFuture<'a> = Pin<Box<dyn Future<Output = Option<(&'static str, 
 
 /// Provides host information to the web UI.
 pub trait HostInfoHandler: std::fmt::Debug + Send + Sync {
-    /// Handles a path under `/berth/hosts/`. Reading container logs requires `may_see_secrets`.
-    fn respond<'a>(&'a self, path: &'a str, may_see_secrets: bool) -> HostInfoFuture<'a>;
+    /// Handles a path under `/berth/hosts/`. Reading container logs requires `may_see_secrets`. With `projects`, the
+    /// caller sees no others.
+    fn respond<'a>(
+        &'a self,
+        path: &'a str,
+        may_see_secrets: bool,
+        projects: Option<&'a Projects>,
+    ) -> HostInfoFuture<'a>;
 }
 
 impl NodeConfig {

@@ -536,7 +536,7 @@ async fn pull_one(
     progress_tx: mpsc::Sender<ProgressMessage>,
 ) -> Result<(), Failure> {
     let options = PullOptions {
-        credentials: credentials_for(parse_reference(&image)?.registry()),
+        credentials: credentials_for(parse_reference(&image)?.source().registry()),
         reference: image.clone(),
         platform,
         ..PullOptions::default()

@@ -106,6 +106,18 @@ pub(super) async fn run(client: &EngineClient, project: &Project, args: &Compose
     one_off.start(service, &name, request).await
 }
 
+/// The flags that decide which images the command builds or pulls.
+pub(super) fn image_args(args: &ComposeRunArgs) -> ContainerCreationArgs {
+    ContainerCreationArgs {
+        build: args.build,
+        no_build: args.no_build,
+        pull: args.pull.clone(),
+        quiet_pull: args.quiet_pull,
+        quiet_build: args.quiet_build || args.quiet,
+        ..ContainerCreationArgs::default()
+    }
+}
+
 impl Deployed {
     /// `None` if the service has been removed meanwhile.
     async fn fetch(client: &EngineClient, project: &str, service: &StackService) -> Result<Option<Self>, Failure> {
@@ -232,13 +244,11 @@ impl<'a> OneOff<'a> {
         Ok(constraints)
     }
 
+    /// The flags for its dependencies, which `--build` leaves alone.
     fn creation(&self) -> ContainerCreationArgs {
         ContainerCreationArgs {
-            no_build: self.args.no_build,
-            pull: self.args.pull.clone(),
-            quiet_pull: self.args.quiet_pull,
-            quiet_build: self.args.quiet_build || self.args.quiet,
-            ..ContainerCreationArgs::default()
+            build: false,
+            ..image_args(self.args)
         }
     }
 
@@ -247,10 +257,7 @@ impl<'a> OneOff<'a> {
             return Ok(());
         }
         let selected = BTreeSet::from([self.args.service().to_owned()]);
-        let creation = &ContainerCreationArgs {
-            build: self.args.build,
-            ..self.creation()
-        };
+        let creation = &image_args(self.args);
         let work = if self.is_stack {
             ImageWork::for_stack(project, &selected, &self.state.images, creation)?
         } else {

@@ -35,7 +35,7 @@ pub(crate) fn parse_reference(text: &str) -> Result<Reference, Failure> {
 pub(crate) async fn pull(global: &GlobalFlags, args: PullArgs) -> Outcome {
     let name = parse_reference(&args.image)?;
     let options = PullOptions {
-        credentials: credentials_for(name.registry()),
+        credentials: credentials_for(name.source().registry()),
         reference: args.image,
         all_tags: args.all_tags,
         platform: args.platform,
@@ -83,7 +83,7 @@ pub(crate) async fn pull_for_create(client: &EngineClient, image: &str, quiet: b
         eprint_line(&format!("Unable to find image '{}' locally", name.familiar_string()));
     }
     let options = PullOptions {
-        credentials: credentials_for(name.registry()),
+        credentials: credentials_for(name.source().registry()),
         reference: image.to_owned(),
         ..PullOptions::default()
     };

@@ -2,6 +2,7 @@
 
 mod pkcs12;
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::Path;
@@ -11,7 +12,7 @@ use berth_sdk::{EngineClient, SdkError};
 use berth_wire::access::Role;
 use berth_wire::clock;
 use berth_wire::cluster::host_prefix;
-use berth_wire::grants::{DOCKER_PORT, Grant, GrantResponse, KEYS_PORT};
+use berth_wire::grants::{DOCKER_PORT, Grant, GrantResponse, GrantScope, KEYS_PORT, Projects};
 use berth_wire::message::shell_word;
 use berth_wire::operations::Warnings;
 use rcgen::{ExtendedKeyUsagePurpose, KeyPair};
@@ -74,6 +75,9 @@ async fn grant(engine: &EngineClient, args: &GrantArgs, output: Output) -> Resul
     let host = url_host(&response.address);
     let keys = format!("https://{host}:{KEYS_PORT}");
     let docker = format!("tcp://{host}:{DOCKER_PORT}");
+    let own_keys = grant.scope.projects.0.first();
+    let own_keys = own_keys.map(|project| format!("projects/{}/", project.replace('*', "1")));
+    let own_keys = own_keys.unwrap_or_default();
     let dir = dir.display().to_string();
     let [env, ca, cert, key] =
         ["env", "ca.pem", "cert.pem", "key.pem"].map(|file| shell_word(&format!("{dir}/{file}")));
@@ -90,9 +94,9 @@ async fn grant(engine: &EngineClient, args: &GrantArgs, output: Output) -> Resul
              For a browser, use a separate profile, since the cluster's CA could sign for any site.\n\
              There, trust {dir}/ca.pem and import {dir}/browser.p12. Its password is shown only now: {password}",
             grant.name,
-            grant.role,
+            format_rights(&grant),
             format_expiry(&grant),
-            url = shell_word(&format!("{keys}/v2/keys/"))
+            url = shell_word(&format!("{keys}/v2/keys/{own_keys}"))
         ),
     })?;
     response
@@ -116,12 +120,17 @@ async fn fill_directory(
     let prefix = this_host.and_then(|row| host_prefix(&row.host));
     let response: GrantResponse = documents::post(engine, GRANTS_PATH, &grant).await?;
 
+    let other_hosts = Vec::from_iter(response.other_addresses.iter().map(|address| url_host(address)));
     let env = include_str!("access/env.sh")
         .replace("{fingerprint}", &grant.fingerprint)
         .replace("{name}", &grant.name)
         .replace("{keys_port}", &KEYS_PORT.to_string())
         .replace("{docker_port}", &DOCKER_PORT.to_string())
         .replace("{host}", &shlex::try_quote(&url_host(&response.address))?)
+        .replace(
+            "{other_hosts}",
+            &shlex::try_join(other_hosts.iter().map(String::as_str))?,
+        )
         .replace("{prefix}", &shlex::try_quote(prefix.unwrap_or("/services"))?);
     create_private_file(&dir.join("ca.pem"), &response.ca).map_err(failed)?;
     create_private_file(&dir.join("env"), env).map_err(failed)?;
@@ -142,12 +151,31 @@ fn write_credentials(args: &GrantArgs, dir: &Path) -> anyhow::Result<(Grant, Str
         name: args.name.clone(),
         role: match args.role {
             RoleName::Admin => Role::Admin,
+            RoleName::Deployer => Role::Deployer,
             RoleName::ReadOnly => Role::ReadOnly,
         },
         fingerprint: berth_tls::fingerprint(certificate.der()),
         expires: params.not_after.unix_timestamp(),
+        scope: GrantScope {
+            projects: Projects(sorted(&args.project)),
+            https: sorted(&args.https),
+            publish: sorted(&args.publish),
+        },
     };
     Ok((grant, password))
+}
+
+/// A further grant of a name must have the same lists, in whichever order they are typed.
+fn sorted(values: &[String]) -> Vec<String> {
+    Vec::from_iter(BTreeSet::from_iter(values.iter().cloned()))
+}
+
+/// The role, and the projects if it is for some.
+fn format_rights(grant: &Grant) -> String {
+    match &grant.scope.projects {
+        projects if projects.is_empty() => grant.role.to_string(),
+        projects => format!("{} for {projects}", grant.role),
+    }
 }
 
 fn url_host(address: &str) -> String {
@@ -176,12 +204,28 @@ async fn list(engine: &EngineClient, output: Output) -> Result<(), Failure> {
     let grants: Vec<Grant> = serde_json::from_value(document)?;
     let rows = grants.iter().map(|grant| {
         let fingerprint = format!("{:.12}", grant.fingerprint);
+        let GrantScope {
+            projects,
+            https,
+            publish,
+        } = &grant.scope;
+        let projects = if projects.is_empty() {
+            "all".to_owned()
+        } else {
+            projects.to_string()
+        };
         vec![
             grant.name.clone(),
             grant.role.to_string(),
             format_expiry(grant),
             fingerprint,
+            projects,
+            https.join(","),
+            publish.join(","),
         ]
     });
-    Ok(print(&format_table(&["NAME", "ROLE", "EXPIRES", "FINGERPRINT"], rows))?)
+    Ok(print(&format_table(
+        &["NAME", "ROLE", "EXPIRES", "FINGERPRINT", "PROJECTS", "HTTPS", "PUBLISH"],
+        rows,
+    ))?)
 }

@@ -9,7 +9,7 @@ use berth_relay::{Port, RelaySlots};
 use berth_sdk::{EngineClient, EtcdClient};
 use berth_services::ambassador::{Ambassador, PortRule, Route, RouteTimeouts, TargetService, Tunnel};
 use berth_services::announce::services_directory;
-use berth_services::registrations::{SharedServiceCache, load_instances_once};
+use berth_services::registrations::{ServiceSource, SharedServiceCache};
 use berth_wire::message;
 use berth_wire::message::{MessageError, Remedy};
 use tokio::net::{TcpListener, UdpSocket};
@@ -110,8 +110,10 @@ fn listen_addresses(args: &AmbassadorArgs, is_remote: bool) -> anyhow::Result<Ve
 /// Binds the ports and starts forwarding traffic.
 async fn start(store: EtcdClient, settings: &AmbassadorSettings) -> anyhow::Result<Ambassador> {
     let services = SharedServiceCache::new(&services_directory(&settings.prefix));
+    let engine = super::source::engine_for_projects(&store, settings.remote.as_ref(), &settings.prefix).await;
+    let source = engine.map_or(ServiceSource::Store(store), ServiceSource::Projects);
     if settings.remote.is_some() {
-        let loaded = load_instances_once(&store, &services).await;
+        let loaded = source.load(&services).await;
         // With its listen addresses, an ambassador can wait for the store.
         if settings.services.iter().any(|wanted| wanted.listen.is_none()) {
             loaded?;
@@ -142,7 +144,7 @@ async fn start(store: EtcdClient, settings: &AmbassadorSettings) -> anyhow::Resu
         None => Vec::new(),
     };
 
-    Ok(Ambassador::start(store, services, ports, metrics)?)
+    Ok(Ambassador::start(source, services, ports, metrics)?)
 }
 
 /// Binds each address that `--metrics` resolves to.

@@ -4,6 +4,7 @@
 pub(crate) mod concerns;
 mod engine;
 mod explain;
+mod keys;
 mod network;
 mod placement;
 mod probe;
@@ -26,11 +27,12 @@ use berth_wire::problems::{Problem, ProblemList};
 use serde::Serialize;
 use tokio::time::timeout;
 
+use self::keys::Keys;
 use crate::args::{GlobalFlags, WhyArgs};
 use crate::commands::keys::kv::StoreSession;
 use crate::commands::problems::{self, local_time::LocalClock};
 use crate::plumbing::clock::now_unix_nanos;
-use crate::plumbing::exit::{self, FAILED, Failure, Outcome};
+use crate::plumbing::exit::{FAILED, Failure, Outcome};
 use crate::plumbing::terminal::{eprint_line, print, print_line, report_line};
 use berth_services::announce::{
     CHANGE_LOG_SUBDIR, ChangeLogEntry, INSTANCES_SUBDIR, InstanceDocument, key_segment_error, services_directory,
@@ -76,14 +78,21 @@ impl<'a> HttpsSection<'a> {
     }
 }
 
+/// Runs `berth why --from`. The engine alone can explain the path between containers, so it needs no quorum.
+async fn explain_path(global: &GlobalFlags, session: &StoreSession, args: &WhyArgs, from: &str) -> Outcome {
+    let instances = timeout(QUORUM_TIMEOUT, async {
+        let keys = Keys::open(global, session.client(), &args.prefix).await?;
+        list_instances(&keys, args).await
+    });
+    let instances = instances.await.ok().and_then(Result::ok).unwrap_or_default();
+    network::explain_path(global, &args.service, from, &instances).await
+}
+
 /// Runs `berth why`. Exits with 0 if anything is discoverable under the name or it is a schedule that waits,
 /// otherwise with 1.
 pub(crate) async fn why(global: &GlobalFlags, session: &StoreSession, args: WhyArgs) -> Outcome {
     if let Some(from) = &args.from {
-        // The engine alone can explain the path between containers.
-        let instances = timeout(QUORUM_TIMEOUT, list_instances(session.client(), &args)).await;
-        let instances = instances.ok().and_then(Result::ok).unwrap_or_default();
-        return network::explain_path(global, &args.service, from, &instances).await;
+        return explain_path(global, session, &args, from).await;
     }
 
     let (placed, catalog, list) = tokio::join!(
@@ -251,6 +260,7 @@ async fn collect_evidence(
         engine::ContainerLookup::Found(found) => found.id == instance.id,
         engine::ContainerLookup::Missing | engine::ContainerLookup::Incomplete => false,
     };
+    let store = &Keys::open(global, store, &args.prefix).await?;
     let documents = list_instances(store, args).await?;
     let registered_names = documents.iter().map(|document| document.service.clone()).collect();
     let instances: Vec<InstanceDocument> = documents
@@ -274,8 +284,8 @@ async fn collect_evidence(
     let mut keys = Vec::new();
     let mut changes: Vec<ChangeLogEntry> = Vec::new();
     for service in services {
-        keys.extend(list_leaf_nodes(store, &format!("{prefix}/{service}")).await?);
-        let log_nodes = list_leaf_nodes(store, &format!("{prefix}/{CHANGE_LOG_SUBDIR}/{service}")).await?;
+        keys.extend(store.leaves(&format!("{prefix}/{service}")).await?);
+        let log_nodes = store.leaves(&format!("{prefix}/{CHANGE_LOG_SUBDIR}/{service}")).await?;
         let change_logs = log_nodes.iter().filter_map(parse_json_value::<Vec<ChangeLogEntry>>);
         // A task is logged under both names of its service, and among the other replicas.
         let is_wanted = |change: &ChangeLogEntry| {
@@ -330,9 +340,10 @@ fn check_instance_reachability(instances: &[InstanceDocument]) -> BTreeMap<(Stri
     leads.collect_map()
 }
 
-async fn list_instances(store: &EtcdClient, args: &WhyArgs) -> Result<Vec<InstanceDocument>, Failure> {
+async fn list_instances(store: &Keys<'_>, args: &WhyArgs) -> Result<Vec<InstanceDocument>, Failure> {
     let directory = format!("{}/{INSTANCES_SUBDIR}", services_directory(&args.prefix));
-    Ok(list_leaf_nodes(store, &directory)
+    Ok(store
+        .leaves(&directory)
         .await?
         .iter()
         .filter_map(parse_json_value)
@@ -342,28 +353,4 @@ async fn list_instances(store: &EtcdClient, args: &WhyArgs) -> Result<Vec<Instan
 /// Parses a node's value as JSON; `None` if it is invalid.
 fn parse_json_value<T: serde::de::DeserializeOwned>(node: &Node) -> Option<T> {
     berth_wire::json::from_str(node.value.as_deref()?).ok()
-}
-
-/// All leaf keys at and below a key; empty if it does not exist.
-async fn list_leaf_nodes(store: &EtcdClient, key: &str) -> Result<Vec<Node>, Failure> {
-    fn collect_leaf_nodes(node: Node, files: &mut Vec<Node>) {
-        if node.dir {
-            node.nodes.into_iter().for_each(|node| collect_leaf_nodes(node, files));
-        } else {
-            files.push(node);
-        }
-    }
-    let options = GetOptions {
-        recursive: true,
-        ..GetOptions::default()
-    };
-    match store.get(key, options).await {
-        Ok(response) => {
-            let mut files = Vec::new();
-            collect_leaf_nodes(response.event.node, &mut files);
-            Ok(files)
-        }
-        Err(SdkError::Store { status: 404, .. }) => Ok(Vec::new()),
-        Err(error) => Err(exit::store_failure(error)),
-    }
 }

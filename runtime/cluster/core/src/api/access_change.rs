@@ -1,12 +1,9 @@
 //! The steps that all changes by `berth access` share: reading the cluster's state, and the audited write.
 
 use berth_access::audit;
-use berth_access_port::CLIENT_HEADER;
 use berth_sdk::{EtcdClient, SdkError};
-use berth_wire::access::ClientInfo;
 use berth_wire::message;
 use berth_wire::transaction::Transaction;
-use http::HeaderMap;
 
 use crate::error::ClusterError;
 use crate::remedies;
@@ -16,14 +13,6 @@ use crate::state::view::QuorumView;
 
 /// After this many conflicts with other writers, the command fails.
 pub(super) const MAX_ATTEMPTS: usize = 5;
-
-/// The person at the access port, or else this host.
-pub(super) fn client_of(headers: &HeaderMap) -> ClientInfo {
-    let client = headers
-        .get(CLIENT_HEADER)
-        .and_then(|json| serde_json::from_slice(json.as_bytes()).ok());
-    client.unwrap_or_else(ClientInfo::host)
-}
 
 pub(super) fn read_error(error: &SdkError) -> ClusterError {
     ClusterError::unavailable(message!(

@@ -8,6 +8,7 @@ use axum::body::Bytes;
 use axum::extract::Path;
 use axum::routing::post;
 use berth_cluster_model::State;
+use berth_cluster_model::deployers::{confine_binds, sees_host_path};
 use berth_cluster_model::report::survey::surveyed_host;
 use berth_cluster_model::services::binds::store_record;
 use berth_cluster_model::volumes::evidence::has_snapshot;
@@ -18,6 +19,7 @@ use serde_json::json;
 use tokio::task::JoinSet;
 
 use super::{ApiResult, InCluster, json_response, parse};
+use crate::caller::Limit;
 use crate::cluster::{Cluster, JoinedHost};
 use crate::error::ClusterError;
 
@@ -30,9 +32,31 @@ pub(super) fn routes() -> Router<Arc<Cluster>> {
         .route("/berth/binds/{name}", post(remember))
 }
 
-async fn survey(InCluster(joined): InCluster, body: Bytes) -> ApiResult {
-    let request: SurveyRequest = parse(&body)?;
-    json_response(&survey_hosts(&joined, &request).await?)
+async fn survey(InCluster(joined): InCluster, limit: Limit, body: Bytes) -> ApiResult {
+    let mut request: SurveyRequest = parse(&body)?;
+    let Some(projects) = limit.projects() else {
+        return json_response(&survey_hosts(&joined, &request).await?);
+    };
+
+    // To a deployer, the hosts have nothing but what an admin has bound to its services.
+    let view = joined.store.services_view().await?;
+    let is_visible = |path: &String| sees_host_path(&view, projects, path);
+    let asked = Vec::from_iter(request.queries().into_keys().cloned());
+    request.paths.retain(|path, _| is_visible(path));
+    request
+        .trees
+        .retain(|path, query| is_visible(path) && (query.successor.is_empty() || is_visible(&query.successor)));
+
+    let mut hosts = survey_hosts(&joined, &request).await?;
+    for host in hosts
+        .iter_mut()
+        .filter(|host| view.is_host_ready(&HostId::new(&host.id)))
+    {
+        for path in asked.iter().filter(|path| !is_visible(path)) {
+            host.paths.entry(path.clone()).or_default();
+        }
+    }
+    json_response(&hosts)
 }
 
 /// Asks each ready host what it has at the request's paths. Returns all hosts, sorted by name. A host that is down or
@@ -76,9 +100,15 @@ pub(super) async fn survey_hosts(
     Ok(hosts)
 }
 
-async fn remember(InCluster(joined): InCluster, Path(name): Path<String>, body: Bytes) -> ApiResult {
+async fn remember(InCluster(joined): InCluster, limit: Limit, Path(name): Path<String>, body: Bytes) -> ApiResult {
     let record: BindRecord = parse(&body)?;
-    let decide = |state: &State| store_record(state, &name, &record);
+    let decide = |state: &State| {
+        let mut record = record.clone();
+        if limit.0.is_some() {
+            confine_binds(state, &name, &mut record);
+        }
+        store_record(state, &name, &record)
+    };
     joined.store.commit_guarded(&decide).await?;
     json_response(&json!({}))
 }

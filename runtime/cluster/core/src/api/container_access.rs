@@ -15,8 +15,9 @@ use berth_wire::operations::{ContainerAccess, ContainerAccessChange};
 use berth_wire::transaction::{Transaction, Write};
 use http::HeaderMap;
 
-use super::access_change::{MAX_ATTEMPTS, client_of, commit, read_error};
+use super::access_change::{MAX_ATTEMPTS, commit, read_error};
 use super::{ApiResult, json_response, parse};
+use crate::caller::client_of;
 use crate::cluster::Cluster;
 use crate::error::ClusterError;
 use crate::membership::protection::DEFAULT_DIRECTORIES;

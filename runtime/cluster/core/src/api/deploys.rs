@@ -1,6 +1,7 @@
 //! `/berth/deploys`: a client submits a deploy, and follows, cancels or promotes it. The scheduler carries it out.
 
 mod commit;
+mod limited;
 mod resources;
 mod rollback;
 mod services;
@@ -31,9 +32,9 @@ use http::HeaderMap;
 use serde::Deserialize;
 
 use self::commit::{Attempt, Submitter};
-use super::access_change::client_of;
 use super::specs::{ImageResolver, messages};
 use super::{ApiResult, BoolQueryParam, InCluster, json_response, parse};
+use crate::caller::{Limit, client_of};
 use crate::cluster::{Cluster, JoinedHost};
 use crate::error::ClusterError;
 use crate::identity::machine::now_nanos;
@@ -68,6 +69,7 @@ async fn submit(
     let submitter = Submitter {
         request: read_request(project, &submission, person_of(&headers))?,
         joined,
+        limit: Limit::of(client_of(&headers)),
     };
 
     let mut submitted = Box::pin(submit_goal(&submitter, &submission.goal)).await?;
@@ -123,6 +125,10 @@ async fn submit_goal(submitter: &Submitter, goal: &Goal) -> Result<Submitted, Cl
                 deploy: Some(stored),
                 ..Submitted::default()
             });
+        }
+
+        if let Some(deployer) = submitter.limit.deployer(&view, &request.project) {
+            deployer.check_goal(goal)?;
         }
 
         let attempt = match goal {
@@ -183,6 +189,7 @@ struct InspectQuery {
 
 async fn inspect(
     InCluster(joined): InCluster,
+    limit: Limit,
     Path((project, id)): Path<(String, String)>,
     Query(query): Query<InspectQuery>,
 ) -> Result<Response, ClusterError> {
@@ -190,7 +197,7 @@ async fn inspect(
     let view = joined.store.confirmed_services_view().await?;
     let found = find(&view, &project, &id)?;
     if query.follow.0 {
-        return Ok(stream::follow(Arc::clone(&joined.store), project, found));
+        return Ok(stream::follow(Arc::clone(&joined.store), limit, project, found));
     }
     Ok(json_response(&found)?.into_response())
 }
@@ -201,7 +208,7 @@ async fn cancel(
     headers: HeaderMap,
 ) -> ApiResult {
     let who = person_of(&headers).unwrap_or_else(|| ANONYMOUS.to_owned());
-    intervene(&joined, &project, &id, &|state| {
+    intervene(&joined, &headers, &project, &id, &|state| {
         deploys::cancel(state, &project, &id, &who)
             .or_else(|unknown| deploys::cancel_early(&project, &id, &who, now_nanos()).ok_or(unknown))
     })
@@ -214,7 +221,7 @@ async fn promote(
     headers: HeaderMap,
 ) -> ApiResult {
     let who = person_of(&headers).unwrap_or_else(|| ANONYMOUS.to_owned());
-    intervene(&joined, &project, &id, &|state| {
+    intervene(&joined, &headers, &project, &id, &|state| {
         canary::promote(state, &project, &id, &who)
     })
     .await
@@ -223,11 +230,16 @@ async fn promote(
 /// Commits what `decide` asks of a deploy, unless that is so already, and responds with its progress.
 async fn intervene(
     joined: &JoinedHost,
+    headers: &HeaderMap,
     project: &str,
     id: &str,
     decide: &(dyn Fn(&State) -> Result<Transaction, CommandError> + Sync),
 ) -> ApiResult {
-    joined.store.confirmed_services_view().await?;
+    let view = joined.store.confirmed_services_view().await?;
+    if let Some(deployer) = Limit::of(client_of(headers)).deployer(&view, project) {
+        deployer.check_intervention()?;
+    }
+
     let decide = |state: &State| Ok(((), Some(decide(state)?).filter(|request| !request.writes.is_empty())));
     joined.store.commit_decision(&decide).await?;
     json_response(&find(&joined.store.snapshot(), project, id)?)

@@ -24,6 +24,7 @@ use tokio::task::JoinError;
 
 use super::placement::has_majority_without;
 use super::{ApiResult, InCluster, json_response, parse};
+use crate::caller::Limit;
 use crate::cluster::{Cluster, JoinedHost};
 use crate::error::ClusterError;
 use crate::identity::machine::now;
@@ -59,12 +60,19 @@ fn reject_services(project: &str, body: &Bytes) -> Result<(), ClusterError> {
 /// (those that belong to no service) would run, what each host's loss would do, and which of its data no backup has.
 async fn forecast(
     InCluster(joined): InCluster,
+    limit: Limit,
     Path(project): Path<String>,
     Query(query): Query<ForecastQuery>,
     body: Bytes,
 ) -> ApiResult {
     let request: ForecastRequest = parse(&body)?;
     reject_services(&project, &body)?;
+    if limit.0.is_some() && request.plain.is_some() {
+        return Err(ClusterError::Forbidden(
+            format!("project {project} has plain containers, and a deployer has only stacks. An admin can deploy it")
+                .into(),
+        ));
+    }
 
     let has_plain_containers = request.plain.is_some() || query.running.is_some();
     let view = if has_plain_containers {

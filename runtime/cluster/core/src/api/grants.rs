@@ -9,8 +9,9 @@ use axum::extract::{Path, Query, State};
 use axum::routing::{delete, get};
 use berth_access::audit;
 use berth_cluster_model::grants;
-use berth_wire::access::Identity;
+use berth_wire::access::{Identity, Role};
 use berth_wire::grants::{Grant, GrantResponse};
+use berth_wire::ids::HostId;
 use berth_wire::message;
 use berth_wire::message::Remedies;
 use berth_wire::operations::Warnings;
@@ -19,8 +20,9 @@ use serde::Deserialize;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use super::access_change::{MAX_ATTEMPTS, client_of, commit, read};
+use super::access_change::{MAX_ATTEMPTS, commit, read};
 use super::{ApiResult, InCluster, json_response, parse};
+use crate::caller::client_of;
 use crate::cluster::{Cluster, JoinedHost};
 use crate::error::ClusterError;
 use crate::identity::machine::now;
@@ -34,6 +36,10 @@ const OPEN_TIMEOUT: Duration = Duration::from_secs(8);
 /// The same for a revocation.
 const REVOKE_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// A grant names this many further hosts. Its holder tries each in turn, so more would only delay an error.
+const MAX_OTHER_ADDRESSES: usize = 4;
+const OPEN_KEYS_PATH: &str = "/berth/access/open-keys";
+const OPEN_KEYS: &str = "serves keys without any grant or password: restrict its --listen-client to loopback";
 const UNCONFIRMED_REVOCATION: &str = "has not confirmed the revocation, and may accept the grant for up to 30 s";
 
 #[derive(Debug, Deserialize)]
@@ -46,6 +52,7 @@ pub(super) fn routes() -> Router<Arc<Cluster>> {
     Router::new()
         .route("/berth/grants", get(list).post(add))
         .route("/berth/grants/{name}", delete(revoke))
+        .route(OPEN_KEYS_PATH, get(local_open_keys))
         .route("/berth/certificates/{fingerprint}/warnings", get(local_warnings))
 }
 
@@ -62,7 +69,13 @@ async fn add(InCluster(joined): InCluster, headers: HeaderMap, body: Bytes) -> A
     let grant: Grant = parse(&body)?;
     let store = &joined.store.client;
     let client = client_of(&headers);
-    let object = format!("{} role={} fingerprint={}", grant.name, grant.role, grant.fingerprint);
+    let mut object = format!("{} role={} fingerprint={}", grant.name, grant.role, grant.fingerprint);
+    if !grant.scope.projects.is_empty() {
+        object = format!("{object} projects={}", grant.scope.projects);
+    }
+    if grant.role == Role::Deployer {
+        refuse_open_keys(&joined).await?;
+    }
     let audited = audit::Request::new(&client, "access.grant", &object);
 
     // `commit` returns false after a conflict with another writer. Then decide again.
@@ -82,11 +95,51 @@ async fn add(InCluster(joined): InCluster, headers: HeaderMap, body: Bytes) -> A
             return json_response(&GrantResponse {
                 ca: joined.identity.dir.ca_certificate()?,
                 address: joined.identity.local_config().address,
+                other_addresses: other_addresses(&view, &joined.identity.id),
                 warnings,
             });
         }
     }
     Err(change_rejected_error())
+}
+
+/// Members come first, since they stay longest.
+fn other_addresses(state: &berth_cluster_model::State, own: &HostId) -> Vec<String> {
+    let mut hosts = Vec::from_iter(
+        state
+            .hosts
+            .iter()
+            .filter(|(id, _)| *id != own && !state.is_host_lost(id)),
+    );
+    hosts.sort_by_key(|(_, host)| (!host.is_member, &host.name));
+    let addresses = hosts.iter().map(|(_, host)| host.address.clone());
+    addresses.take(MAX_OTHER_ADDRESSES).collect()
+}
+
+/// A deployer's containers would reach such a port, and be the store's root there.
+async fn refuse_open_keys(joined: &JoinedHost) -> Result<(), ClusterError> {
+    let mut hosts = collect_warnings(joined, OPEN_KEYS_PATH, REVOKE_TIMEOUT, "no response").await;
+    hosts.retain(|warning| warning.ends_with(OPEN_KEYS));
+    match hosts.first() {
+        Some(host) => Err(ClusterError::conflict(format!(
+            "a deployer's containers could change all keys, since {host}, or enable authentication"
+        ))),
+        None => Ok(()),
+    }
+}
+
+async fn local_open_keys(State(cluster): State<Arc<Cluster>>, InCluster(joined): InCluster) -> ApiResult {
+    json_response(&Vec::from_iter(
+        has_open_keys(&cluster, &joined).await?.then_some(OPEN_KEYS),
+    ))
+}
+
+async fn has_open_keys(cluster: &Cluster, joined: &JoinedHost) -> Result<bool, ClusterError> {
+    if cluster.settings.client_ports != ClientPorts::Network {
+        return Ok(false);
+    }
+    let protection = Protection::read(&joined.store.client, Consistency::Stale).await?;
+    Ok(protection.admits_anonymous())
 }
 
 async fn revoke(InCluster(joined): InCluster, Path(name): Path<String>, headers: HeaderMap) -> ApiResult {
@@ -159,12 +212,8 @@ async fn local_warnings(
         Ok(Ok(status)) => status.problems.clone(),
         Ok(Err(_)) | Err(_) => vec!["does not accept the grant yet: check its log and its clock".to_owned()],
     };
-    if cluster.settings.client_ports == ClientPorts::Network
-        && Protection::read(&joined.store.client, Consistency::Stale)
-            .await?
-            .admits_anonymous()
-    {
-        warnings.push("serves keys without any grant or password: restrict its --listen-client to loopback".to_owned());
+    if has_open_keys(&cluster, &joined).await? {
+        warnings.push(OPEN_KEYS.to_owned());
     }
     json_response(&warnings)
 }

@@ -2,16 +2,20 @@
 
 use axum::body::Bytes;
 use axum::extract::Query;
+use berth_cluster_model::deployers::project_of_service;
 use berth_cluster_model::services::https::{certificate_users, put_setting};
 use berth_cluster_model::services::parse::ParsedSpec;
 use berth_cluster_model::{CommandError, State};
 use berth_https::CertificateInfo;
-use berth_wire::https::{CERTIFICATE_LABEL, HttpsSetting, HttpsSettingRequest};
+use berth_wire::grants::Projects;
+use berth_wire::https::{CERTIFICATE_LABEL, HttpsReport, HttpsSetting, HttpsSettingRequest};
 use berth_wire::ids::ServiceId;
+use berth_wire::message::texts_and_remedies;
 use berth_wire::text::decode_lossy;
 
 use super::https_reasons::{ReportQuery, add_reasons};
 use super::{ApiResult, InCluster, json_response, parse};
+use crate::caller::Limit;
 use crate::cluster::JoinedHost;
 use crate::error::ClusterError;
 use crate::https::{check_url, parse_cas};
@@ -22,13 +26,35 @@ const MAX_SETTING_BYTES: usize = 64 << 10;
 /// A certificate whose validity begins more seconds from now is refused.
 const MAX_CLOCK_SKEW: i64 = 300;
 
-pub(super) async fn report(InCluster(joined): InCluster, Query(query): Query<ReportQuery>) -> ApiResult {
+pub(super) async fn report(InCluster(joined): InCluster, limit: Limit, Query(query): Query<ReportQuery>) -> ApiResult {
     let view = joined.store.confirmed_services_view().await?;
     let mut report = joined.https.report(&view);
     if query.reasons {
         add_reasons(&joined, &view, &mut report).await;
     }
+    if let Some(projects) = limit.projects() {
+        narrow_report(&view, projects, &mut report);
+    }
     json_response(&report)
+}
+
+/// Keeps only the routes of the projects' services.
+pub(super) fn narrow_report(state: &State, projects: &Projects, report: &mut HttpsReport) {
+    let project_of = |name: &str| project_of_service(state.services.named(name)?);
+    report.routes.retain(|route| projects.owns(project_of(&route.service)));
+    let own = Vec::from_iter(report.routes.iter().map(|route| &route.route));
+    report
+        .reasons
+        .retain(|reason| reason.route.as_ref().is_some_and(|route| own.contains(&route)));
+
+    let texts = report
+        .routes
+        .iter()
+        .flat_map(|route| route.problem.iter().chain([&route.certificate]));
+    let (_, remedies) = texts_and_remedies(texts.map(|text| report.remedies.message(text)));
+    report.remedies = remedies;
+    report.problems.clear();
+    report.setting = HttpsSetting::default();
 }
 
 pub(super) async fn change_setting(InCluster(joined): InCluster, body: Bytes) -> ApiResult {

@@ -9,6 +9,7 @@ use axum::routing::{get, post};
 use berth_cluster_model::services::images::of_project;
 
 use super::{ApiResult, InCluster, json_response, parse};
+use crate::caller::Limit;
 use crate::cluster::Cluster;
 
 pub(super) fn routes() -> Router<Arc<Cluster>> {
@@ -22,6 +23,11 @@ async fn list(InCluster(joined): InCluster, Path(stack): Path<String>) -> ApiRes
     json_response(&of_project(&view, &stack))
 }
 
-async fn remove(InCluster(joined): InCluster, Path(stack): Path<String>, body: Bytes) -> ApiResult {
-    json_response(&joined.router.remove_project_images(&stack, parse(&body)?).await?)
+async fn remove(InCluster(joined): InCluster, limit: Limit, Path(stack): Path<String>, body: Bytes) -> ApiResult {
+    json_response(
+        &joined
+            .router
+            .remove_project_images(&stack, parse(&body)?, limit.0.is_some())
+            .await?,
+    )
 }

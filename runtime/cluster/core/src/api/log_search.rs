@@ -9,6 +9,7 @@ use berth_wire::log_search::LogSearch;
 use serde::Deserialize;
 
 use super::{ApiResult, BoolQueryParam, json_response};
+use crate::caller::Limit;
 use crate::cluster::Cluster;
 
 #[derive(Debug, Default, Deserialize)]
@@ -23,9 +24,14 @@ pub(super) fn routes() -> Router<Arc<Cluster>> {
 
 async fn search(
     State(cluster): State<Arc<Cluster>>,
-    Query(search): Query<LogSearch>,
+    limit: Limit,
+    Query(mut search): Query<LogSearch>,
     Query(reach): Query<Reach>,
 ) -> ApiResult {
+    if let Some(projects) = limit.projects() {
+        search.projects = projects.to_string();
+    }
+
     if reach.local.0 {
         json_response(&cluster.search_own_logs(search).await)
     } else {

@@ -4,9 +4,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use berth_cluster_model::deployers::project_of_container;
 use berth_cluster_model::report::backups::{backup_report, data_of_services, with_excluded};
 use berth_cluster_model::report::deploys;
-use berth_cluster_model::report::stacks::summaries;
+use berth_cluster_model::report::stacks::summaries_where;
 use berth_cluster_model::services::releases;
 use berth_cluster_model::{Container, ContainerState, StoredStatus};
 use berth_wire::backups::report::{BackupReport, BackupRow};
@@ -15,6 +16,7 @@ use berth_wire::causes::exit_suffix;
 use berth_wire::cluster::{HostDetails, HostRow};
 use berth_wire::deploys::DeployProgress;
 use berth_wire::docker::ContainerSummary;
+use berth_wire::grants::Projects;
 use berth_wire::https::{HttpsReport, HttpsSetting};
 use berth_wire::ids::{ContainerId, HostId, ServiceId, TaskId, empty_as_none};
 use berth_wire::labels::COMPOSE_PROJECT_LABEL;
@@ -88,6 +90,8 @@ pub(super) struct Overview {
     pub(super) hosts: Vec<HostOverview>,
     /// Whether reasons may quote paths and error messages.
     pub(super) shows_details: bool,
+    /// The only projects to show, if the caller's grant is for some.
+    pub(super) projects: Option<Projects>,
 }
 
 impl Overview {
@@ -127,9 +131,18 @@ impl Overview {
         Self {
             hosts: hosts.collect(),
             shows_details: false,
+            projects: None,
             view,
             is_current,
         }
+    }
+
+    pub(super) fn shows(&self, project: Option<&str>) -> bool {
+        self.projects.as_ref().is_none_or(|projects| projects.owns(project))
+    }
+
+    fn shows_container(&self, id: &str) -> bool {
+        self.projects.is_none() || self.shows(project_of_container(&self.view, id))
     }
 
     /// One row for each container: first those in the hosts' status reports, then those that the scheduler manages but
@@ -138,6 +151,7 @@ impl Overview {
         let mut rows = Vec::new();
         for host in &self.hosts {
             let listed = self.view.containers_remaining_on(&host.id);
+            let listed = listed.filter(|container| self.shows_container(&container.id));
             // The last report of a host that is down may still have tasks that have ended or been replaced since.
             let listed = listed.filter(|container| host.state == "ready" || !self.is_past_task(container));
             rows.extend(listed.map(|container| self.listed_container(host, container)));
@@ -148,7 +162,7 @@ impl Overview {
             .view
             .containers
             .iter()
-            .filter(|(id, _)| !reported_ids.contains(*id));
+            .filter(|(id, _)| !reported_ids.contains(*id) && self.shows_container(id.as_str()));
         rows.extend(unreported.filter_map(|(id, container)| {
             let is_being_placed_or_moved = container.state() != ContainerState::Settled;
             let mut remedies = Remedies::default();
@@ -252,7 +266,7 @@ impl Overview {
 
     /// The summaries of Docker's services, whether in a stack or not.
     pub(super) fn stacks(&self) -> Vec<StackService> {
-        let mut services = summaries(&self.view, None);
+        let mut services = summaries_where(&self.view, &|stack| self.shows(Some(stack)));
         for service in &mut services {
             service.labels.clear();
             let runs = service.schedule.iter_mut().flat_map(|schedule| &mut schedule.last_runs);
@@ -345,6 +359,7 @@ impl Overview {
                 placed
                     .is_none_or(|placed| placed.instance_host() == Some(host) || !placed.is_created_on_assigned_host())
                     && !self.is_past_task(summary)
+                    && self.shows_container(&summary.id)
             };
             for container in self.view.containers_listed_on(host).filter(is_expected) {
                 let names = status.monitoring.services.get(StoredStatus::short_id(&container.id));
@@ -367,7 +382,7 @@ impl Overview {
         let of_hosts = report.hosts.iter_mut().filter_map(|host| host.problem.as_mut());
         let texts = report.problems.iter_mut().chain(of_hosts);
         self.redact_report("berth network check", texts, &mut report.remedies);
-        (report.mode != Mode::Off).then_some(report)
+        (report.mode != Mode::Off && self.projects.is_none()).then_some(report)
     }
 
     pub(super) fn backups(&self) -> BackupReport {
@@ -399,6 +414,9 @@ impl Overview {
     /// The state of the routes. The setting is a detail.
     pub(super) fn https(&self, joined: &JoinedHost) -> HttpsReport {
         let mut report = joined.https.report(&self.view);
+        if let Some(projects) = &self.projects {
+            super::https::narrow_report(&self.view, projects, &mut report);
+        }
         let of_routes = report.routes.iter_mut();
         let texts = of_routes.flat_map(|route| route.problem.iter_mut().chain([&mut route.certificate]));
         let texts = texts.chain(&mut report.problems);

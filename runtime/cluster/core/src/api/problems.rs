@@ -12,6 +12,7 @@ use berth_wire::prometheus::Page;
 use serde_json::json;
 
 use super::{ApiResult, json_response};
+use crate::caller::Limit;
 use crate::cluster::Cluster;
 
 pub(super) fn routes() -> Router<Arc<Cluster>> {
@@ -19,9 +20,9 @@ pub(super) fn routes() -> Router<Arc<Cluster>> {
 }
 
 /// Whoever reaches this route can read any log anyway.
-async fn list(State(cluster): State<Arc<Cluster>>) -> ApiResult {
+async fn list(State(cluster): State<Arc<Cluster>>, limit: Limit) -> ApiResult {
     let shows_details = true;
-    json_response(&boxed(cluster.problem_list(shows_details)).await)
+    json_response(&boxed(cluster.problem_list(shows_details, limit.projects())).await)
 }
 
 pub(super) fn write_gauge(list: &ProblemList, page: &mut Page) {

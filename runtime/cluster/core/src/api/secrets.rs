@@ -16,12 +16,14 @@ use berth_wire::clock;
 use berth_wire::docker::nullable;
 use berth_wire::labels::{COMPOSE_PROJECT_LABEL, has_label};
 use berth_wire::message;
+use berth_wire::network::owner::project_of;
 use http::{HeaderMap, StatusCode};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use sha2::{Digest as _, Sha256};
 
 use super::{ApiResult, BoolQueryParam, InCluster, is_docker_cli, json_response, parse, parse_filters};
+use crate::caller::Limit;
 use crate::cluster::{Cluster, JoinedHost};
 use crate::error::ClusterError;
 use crate::identity::machine::now_nanos;
@@ -173,13 +175,14 @@ struct DataQuery {
 
 async fn list(
     InCluster(joined): InCluster,
+    limit: Limit,
     Extension(kind): Extension<SecretKind>,
     Query(query): Query<ListQuery>,
     Query(data): Query<DataQuery>,
 ) -> ApiResult {
     let view = joined.store.services_view().await?;
     let mut secrets: Vec<&Secret> = view.services.secrets.values().map(|secret| &*secret.value).collect();
-    secrets.retain(|secret| secret.kind == kind);
+    secrets.retain(|secret| secret.kind == kind && limit.sees(project_of(&secret.labels)));
     apply_filters(&mut secrets, &query.filters)?;
     let mut documents: Vec<_> = secrets.iter().copied().map(document).collect();
     if kind == SecretKind::Config

@@ -7,6 +7,7 @@ use axum::Router;
 use axum::body::Bytes;
 use axum::extract::{Path, Query};
 use axum::routing::{get, post};
+use berth_cluster_model::deployers::project_of_service;
 use berth_cluster_model::report::{docker, spec_warnings};
 use berth_cluster_model::services::commands::{self, ResolvedSpec};
 use berth_cluster_model::services::deploys::order;
@@ -27,6 +28,7 @@ use serde_json::Value;
 use super::network::taken_port_warnings;
 use super::specs::{self, ImageResolver, SpecRequest, messages, new_service_id};
 use super::{ApiResult, BoolQueryParam, InCluster, json_response, parse, parse_filters};
+use crate::caller::Limit;
 use crate::cluster::{Cluster, JoinedHost};
 use crate::error::ClusterError;
 use crate::identity::machine::now_nanos;
@@ -53,10 +55,11 @@ struct ReadQuery {
     insert_defaults: BoolQueryParam,
 }
 
-async fn list(InCluster(joined): InCluster, Query(query): Query<ReadQuery>) -> ApiResult {
+async fn list(InCluster(joined): InCluster, limit: Limit, Query(query): Query<ReadQuery>) -> ApiResult {
     let view = joined.agent.with_refused_reports(joined.store.services_view().await?);
-    json_list(docker::list_services(
+    json_list(docker::list_services_of(
         &view,
+        limit.projects(),
         &parse_filters(&query.filters)?,
         query.status.0,
     )?)
@@ -100,16 +103,44 @@ fn first_builtin_target(document: &mut Value) -> Option<&mut String> {
     None
 }
 
-async fn list_tasks(InCluster(joined): InCluster, Query(query): Query<ReadQuery>, headers: HeaderMap) -> ApiResult {
+async fn list_tasks(
+    InCluster(joined): InCluster,
+    limit: Limit,
+    Query(query): Query<ReadQuery>,
+    headers: HeaderMap,
+) -> ApiResult {
     let view = joined.agent.with_refused_reports(joined.store.services_view().await?);
     let is_docker_cli = super::is_docker_cli(&headers);
-    let filters = parse_filters(&query.filters)?;
+    let mut filters = parse_filters(&query.filters)?;
+    if limit.0.is_some() && !select_own_services(&view, &limit, filters.entry("service".to_owned()).or_default())? {
+        return json_response(&[(); 0]);
+    }
     let response =
         json_list(docker::list_tasks(&view, &filters, is_docker_cli)?.map(|task| with_time_of_loss(&view, task)));
     if is_docker_cli {
         tokio::time::sleep(docker::poll_delay(&view, &filters, now_nanos())).await;
     }
     response
+}
+
+/// Checks the references of the filter `service`, or else fills it with the caller's services. Returns whether it has
+/// any, since an empty filter selects all.
+fn select_own_services(state: &State, limit: &Limit, references: &mut Vec<String>) -> Result<bool, ClusterError> {
+    for reference in references.iter() {
+        let service = state.services.find(reference).ok();
+        if !limit.sees(service.and_then(|service| project_of_service(service))) {
+            return Err(ClusterError::not_found(format!("service {reference} not found")));
+        }
+    }
+
+    if references.is_empty() {
+        let own = state
+            .services
+            .live()
+            .filter(|service| limit.sees(project_of_service(service)));
+        references.extend(own.map(|service| service.id.to_string()));
+    }
+    Ok(!references.is_empty())
 }
 
 /// Serializes one document at a time: the trees of a whole list would take about ten times its text.

@@ -53,6 +53,8 @@ struct SentLogDriver {
 pub(super) struct SpecRequest {
     /// Its images are unknown until the caller sets them.
     pub(super) spec: StepSpec,
+    /// What its image's name means, if the caller may not use what that means to everyone.
+    pub(super) kept_images: Option<SpecImages>,
     log_options: BTreeMap<String, Value>,
     image_field: ImageField,
 }
@@ -72,6 +74,7 @@ impl SpecRequest {
         };
         Ok(Self {
             spec,
+            kept_images: None,
             log_options: sent.log_driver.options,
             image_field: ImageField::Unknown,
         })
@@ -106,6 +109,10 @@ impl SpecRequest {
         let is_edit = self.spec.is_read_back;
         let kept = service.filter(|service| is_edit && self.image_field.keeps_image(state, service, parsed));
         let mut images = match kept {
+            _ if self.kept_images.is_some() => Images {
+                resolved: self.kept_images.clone().unwrap_or_default(),
+                ..Images::default()
+            },
             // Scaling asks no host.
             Some(service) if only_scales(state, service, parsed) => Images::default(),
             Some(service) => Images {
@@ -114,8 +121,9 @@ impl SpecRequest {
             },
             None => resolver.resolve(&parsed.image, service, pull).await?,
         };
+        let keeps_mounted = is_edit || self.kept_images.is_some();
         resolver
-            .add_mounted(&mut images, parsed, service, is_edit, pull)
+            .add_mounted(&mut images, parsed, service, keeps_mounted, pull)
             .await?;
 
         // Port 0 means that the route names none, so the image must say.

@@ -13,6 +13,7 @@ use berth_wire::stacks::StackStatus;
 use serde::Deserialize;
 
 use super::{ApiResult, BoolQueryParam, InCluster, json_response};
+use crate::caller::Limit;
 use crate::cluster::{Cluster, JoinedHost};
 use crate::router::variants::host_architectures;
 
@@ -32,21 +33,22 @@ struct SocketQuery {
     quorum: BoolQueryParam,
 }
 
-async fn list(InCluster(joined): InCluster, Query(query): Query<SocketQuery>) -> ApiResult {
-    describe(&joined, None, &query).await
+async fn list(InCluster(joined): InCluster, limit: Limit, Query(query): Query<SocketQuery>) -> ApiResult {
+    describe(&joined, &limit, None, &query).await
 }
 
 async fn inspect(
     InCluster(joined): InCluster,
+    limit: Limit,
     Path(name): Path<String>,
     Query(query): Query<SocketQuery>,
 ) -> ApiResult {
-    describe(&joined, Some(&name), &query).await
+    describe(&joined, &limit, Some(&name), &query).await
 }
 
 /// Responds with the status of one stack, or with `None` of all, and with what the client needs to know about this
 /// host.
-async fn describe(joined: &JoinedHost, stack: Option<&str>, query: &SocketQuery) -> ApiResult {
+async fn describe(joined: &JoinedHost, limit: &Limit, stack: Option<&str>, query: &SocketQuery) -> ApiResult {
     // Wait for the store only if services may be involved. A Compose project without services must work at this host's
     // engine socket even while the store is down.
     let view = if query.quorum.0 {
@@ -64,11 +66,12 @@ async fn describe(joined: &JoinedHost, stack: Option<&str>, query: &SocketQuery)
     let this_host = view.hosts.get(&joined.identity.id).into_iter();
     let former_ids = this_host.flat_map(|host| berth_cluster_model::former_ids(host));
 
+    let is_wanted = |name: &str| stack.is_none_or(|stack| stack == name) && limit.sees(Some(name));
     let protected = view.services.protections.keys();
-    let protected = protected.filter(|project| stack.is_none_or(|name| name == project.as_str()));
+    let protected = protected.filter(|project| is_wanted(project));
 
     let mut remedies = Remedies::default();
-    let mut services = stacks::summaries(&view, stack);
+    let mut services = stacks::summaries_where(&view, &is_wanted);
     for service in &mut services {
         remedies.take_from(&mut service.remedies);
     }
@@ -78,7 +81,10 @@ async fn describe(joined: &JoinedHost, stack: Option<&str>, query: &SocketQuery)
         .map(|name| current_record(&view, name));
     let unreachable = record.as_ref().map(|record| unreachable_volumes(&view, record));
 
+    let deployer = stack.and_then(|project| limit.deployer(&view, project));
     let status = StackStatus {
+        has_own_images: deployer.is_some(),
+        admins_images: deployer.map(|deployer| deployer.admins_images()).unwrap_or_default(),
         host_id: joined.identity.id.to_string(),
         former_host_ids: former_ids.map(str::to_owned).collect(),
         is_cluster_socket: query.is_cluster_socket.0,

@@ -9,6 +9,7 @@ use berth_wire::usage::UsageQuery;
 use serde::Deserialize;
 
 use super::{ApiResult, json_response, parse};
+use crate::caller::Limit;
 use crate::cluster::Cluster;
 
 #[derive(Debug, Deserialize)]
@@ -23,8 +24,8 @@ pub(super) fn routes() -> Router<Arc<Cluster>> {
         .route("/berth/usage/local", get(own_part))
 }
 
-async fn report(State(cluster): State<Arc<Cluster>>, Query(query): Query<UsageQuery>) -> ApiResult {
-    json_response(&cluster.usage_report(query).await?)
+async fn report(State(cluster): State<Arc<Cluster>>, limit: Limit, Query(query): Query<UsageQuery>) -> ApiResult {
+    json_response(&cluster.usage_report(query, limit.projects()).await?)
 }
 
 async fn own_part(State(cluster): State<Arc<Cluster>>, Query(query): Query<PartQuery>) -> ApiResult {

@@ -8,11 +8,13 @@ use std::time::Duration;
 use axum::Router;
 use axum::extract::{Query, State};
 use axum::routing::get;
+use berth_cluster_model::deployers::project_of_container;
 use berth_cluster_model::report::explain_placement;
 use berth_cluster_model::{Container, StoredStatus};
 use berth_futures::boxed;
 use berth_wire::cluster::PlacementRow;
 use berth_wire::docker::{ContainerInspect, ContainerStats};
+use berth_wire::grants::Projects;
 use berth_wire::history::TimelineQuery;
 use berth_wire::https::RouteReport;
 use berth_wire::ids::{ContainerId, HostId, TaskId};
@@ -27,6 +29,7 @@ use serde_json::{Value, json};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
+use super::concealment::concealed_json;
 use super::overview::{ContainerOverview, HostOverview, Overview, WHY_COMMAND};
 use super::{ApiResult, json_response};
 use crate::cluster::problems::logs::demultiplex;
@@ -80,7 +83,7 @@ pub(super) fn routes() -> Router<Arc<Cluster>> {
 
 /// Whoever reaches this route can read any log anyway. A log is returned as a JSON string.
 async fn data_with_details(State(cluster): State<Arc<Cluster>>, Query(query): Query<DataQuery>) -> ApiResult {
-    let found = boxed(cluster.web_ui_data(&query.path, true)).await;
+    let found = boxed(cluster.web_ui_data(&query.path, true, None)).await;
     let missing = || ClusterError::not_found(format!("the web UI has no data at {:?}", query.path));
     let (kind, body) = found.ok_or_else(missing)?;
     let text = String::from_utf8_lossy(&body).into_owned();
@@ -93,7 +96,8 @@ async fn data_with_details(State(cluster): State<Arc<Cluster>>, Query(query): Qu
 
 impl Cluster {
     /// Serves web UI data, as a content type and a body; `None` for an unknown path. Without `may_see_secrets`, there
-    /// are no logs, and reasons are redacted. Outside a cluster, only the first four paths exist.
+    /// are no logs, and reasons are redacted. With `projects`, there is nothing of any other. Outside a
+    /// cluster, only the first four paths exist.
     ///
     /// | path | response |
     /// |---|---|
@@ -112,17 +116,37 @@ impl Cluster {
     /// | `https` | the state of the routes |
     /// | `HOST/logs/ID`, `HOST/logs/ID/SINCE` | the end of a container's log |
     /// | `NAME/health` | that member's `/health` result, or `unknown` |
-    pub async fn web_ui_data(&self, path: &str, may_see_secrets: bool) -> Option<(&'static str, Vec<u8>)> {
+    pub async fn web_ui_data(
+        &self,
+        path: &str,
+        may_see_secrets: bool,
+        projects: Option<&Projects>,
+    ) -> Option<(&'static str, Vec<u8>)> {
+        let (kind, body) = boxed(self.find_data(path, may_see_secrets, projects)).await?;
+        match projects {
+            Some(projects) if kind == JSON_CONTENT_TYPE => {
+                Some((kind, concealed_json(&self.joined()?.store.snapshot(), projects, body)))
+            }
+            Some(_) | None => Some((kind, body)),
+        }
+    }
+
+    async fn find_data(
+        &self,
+        path: &str,
+        may_see_secrets: bool,
+        projects: Option<&Projects>,
+    ) -> Option<(&'static str, Vec<u8>)> {
         let parts: Vec<&str> = path.split('/').filter(|part| !part.is_empty()).collect();
         match parts[..] {
-            ["problems"] => json_body(&boxed(self.problem_list(may_see_secrets)).await),
+            ["problems"] => json_body(&boxed(self.problem_list(may_see_secrets, projects)).await),
             ["history" | "marks", since] => {
                 let query = TimelineQuery {
                     since: since.parse().ok()?,
                     until: None,
                     sparse: parts[0] == "marks",
                 };
-                json_body(&boxed(self.timeline(query, may_see_secrets)).await)
+                json_body(&boxed(self.timeline(query, may_see_secrets, projects)).await)
             }
             ["usage", kind, name, seconds] => {
                 let query = UsageQuery {
@@ -132,18 +156,28 @@ impl Cluster {
                     name: name.to_owned(),
                     ..UsageQuery::default()
                 };
-                json_body(&boxed(self.usage_report(query)).await.ok()?)
+                json_body(&boxed(self.usage_report(query, projects)).await.ok()?)
             }
-            _ => boxed(self.cluster_data(&parts, may_see_secrets)).await,
+            _ => boxed(self.cluster_data(&parts, may_see_secrets, projects)).await,
         }
     }
 
-    async fn cluster_data(&self, parts: &[&str], may_see_secrets: bool) -> Option<(&'static str, Vec<u8>)> {
+    async fn cluster_data(
+        &self,
+        parts: &[&str],
+        may_see_secrets: bool,
+        projects: Option<&Projects>,
+    ) -> Option<(&'static str, Vec<u8>)> {
         let joined = self.joined()?;
         let overview = async || Overview {
             shows_details: may_see_secrets,
+            projects: projects.cloned(),
             ..Overview::current_or_probed(&joined).await
         };
+
+        if projects.is_some_and(|projects| !is_within(&joined.store.snapshot(), projects, parts)) {
+            return None;
+        }
 
         match parts[..] {
             [] => json_body(&hosts_with_containers(&joined, may_see_secrets).await?),
@@ -159,7 +193,7 @@ impl Cluster {
             [name, "health"] => json_body(&member_health(&joined, name).await?),
 
             ["summary"] => {
-                let problem_list = boxed(self.problem_list(may_see_secrets)).await;
+                let problem_list = boxed(self.problem_list(may_see_secrets, projects)).await;
                 json_body(&summary(&joined, &overview().await, &problem_list))
             }
             ["https"] => json_body(&overview().await.https(&joined)),
@@ -170,6 +204,27 @@ impl Cluster {
             ["containers", reference] => json_body(&container_details(&joined, &overview().await, reference).await?),
             _ => None,
         }
+    }
+}
+
+/// The allowlist of paths for a grant of some projects. [`Overview`] leaves the others out of its lists.
+fn is_within(state: &berth_cluster_model::State, projects: &Projects, parts: &[&str]) -> bool {
+    match parts {
+        ["stacks", name, "releases"] => projects.contains(name),
+        [_, "logs", reference] | [_, "logs", reference, _] => {
+            // Problems and the history have short IDs. The engine must find no other container by one.
+            let ids = state.services.tasks.keys().map(TaskId::as_str);
+            let ids = ids.chain(state.containers.keys().map(ContainerId::as_str));
+            let mut meant = ids.filter(|id| [id, StoredStatus::short_id(id)].contains(reference));
+            meant
+                .next()
+                .is_some_and(|id| projects.owns(project_of_container(state, id)))
+        }
+        ["summary" | "https" | "overview" | "stacks" | "containers"]
+        | ["containers", _]
+        | ["services", _, "usage"]
+        | [_, "health"] => true,
+        _ => false,
     }
 }
 

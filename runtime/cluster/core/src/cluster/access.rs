@@ -2,14 +2,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
 use berth_access::StoreConnector;
 use berth_access_port::{AccessPort, Admission};
 use berth_services::follow::index_from_not_found_error;
-use berth_wire::access::Person;
+use berth_wire::access::{Person, Role};
 use berth_wire::grants::{self, DOCKER_PORT, KEYS_PORT};
 use berth_wire::maps::CollectMap as _;
 use tokio::net::TcpListener;
@@ -114,6 +114,10 @@ impl Ports {
             match (people, pem) {
                 (Some(people), Some(server_pem)) if !people.is_empty() => {
                     closes_at = None;
+                    if people.values().any(|person| person.role == Role::Deployer) {
+                        let engine = self.joined.agent.local_engine().await;
+                        engine.set_cluster_networks(cluster_networks(&view));
+                    }
                     status.admitted = people.keys().cloned().collect();
                     // Without another quorum read, the admission ends then, since a revocation might go unnoticed.
                     let deadline = confirmed_at.map(|time| (time + QUORUM_LOSS_TIMEOUT).into_std());
@@ -205,6 +209,20 @@ impl Drop for Ports {
     }
 }
 
+/// The addresses of all hosts and of their containers, each with the length of its prefix.
+fn cluster_networks(view: &View) -> Vec<(IpAddr, u8)> {
+    let hosts = view
+        .hosts
+        .values()
+        .filter_map(|host| host.address.parse::<IpAddr>().ok());
+    let hosts = hosts.map(|address| (address, if address.is_ipv4() { 32 } else { 128 }));
+    let overlays = view.network.overlays.values().map(|overlay| overlay.subnet);
+    let subnets = overlays.chain(view.network.active_range());
+    hosts
+        .chain(subnets.map(|subnet| (subnet.address.into(), subnet.prefix_len)))
+        .collect()
+}
+
 fn replace_if_changed<T: PartialEq>(sender: &watch::Sender<T>, new: T) {
     if *sender.borrow() != new {
         sender.send_replace(new);
@@ -222,6 +240,7 @@ fn admitted_people(view: &View, confirmation: Option<&Confirmation>) -> Option<B
         let person = Person {
             name: grant.name.clone(),
             role: grant.role,
+            scope: grant.scope.clone(),
         };
         (grant.fingerprint.clone(), person)
     });

@@ -4,8 +4,10 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use berth_cluster_model::Departure;
+use berth_cluster_model::deployers::project_of_service;
 use berth_futures::boxed;
 use berth_wire::clock::{NANOS_PER_SECOND, render_zulu};
+use berth_wire::grants::Projects;
 use berth_wire::log_search::{FoundLines, LOG_SEARCH_PATH, LogSearch, Matches};
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
@@ -65,7 +67,8 @@ impl Cluster {
         let found = async {
             let _permit = SEARCHES.acquire().await;
             let engine = self.engine_slot.wait().await;
-            engine.search_logs(search, self.service_names()).await
+            let names = self.service_names(Projects::from_parameter(&search.projects).as_ref());
+            engine.search_logs(search, names).await
         };
         let cause = match timeout(SEARCH_TIMEOUT, found).await {
             Ok(Ok(found)) => return found,
@@ -78,12 +81,14 @@ impl Cluster {
         }
     }
 
-    /// By ID.
-    fn service_names(&self) -> BTreeMap<String, String> {
+    /// By ID. With `projects`, only theirs.
+    fn service_names(&self, projects: Option<&Projects>) -> BTreeMap<String, String> {
         let mut names = BTreeMap::new();
         if let Some(joined) = self.joined() {
             for (id, service) in &joined.store.snapshot().services.all {
-                names.insert(id.to_string(), service.name.clone());
+                if projects.is_none_or(|projects| projects.owns(project_of_service(service))) {
+                    names.insert(id.to_string(), service.name.clone());
+                }
             }
         }
         names

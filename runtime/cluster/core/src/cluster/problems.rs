@@ -13,11 +13,13 @@ use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use berth_cluster_model::MemoryKill;
+use berth_cluster_model::deployers::narrow_problems;
 use berth_cluster_model::problems::Tracker;
 use berth_futures::boxed;
 use berth_services::announce::LEASE_HEARTBEAT_INTERVAL;
 use berth_services::follow::time_until_aligned_tick;
 use berth_services::registrations::SharedServiceCache;
+use berth_wire::grants::Projects;
 use berth_wire::problems::{Problem, ProblemList};
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep};
@@ -88,9 +90,13 @@ impl Cluster {
         drop(self.problems.registrations.set(cache));
     }
 
-    /// The problems now, with their details and the ends of their logs if the caller may see those.
-    pub async fn problem_list(&self, shows_details: bool) -> ProblemList {
+    /// The problems now, with their details and the ends of their logs if the caller may see those. With
+    /// `projects`, only theirs.
+    pub async fn problem_list(&self, shows_details: bool, projects: Option<&Projects>) -> ProblemList {
         let mut list = self.list_once(Probes::Sent).await;
+        if let Some(projects) = projects {
+            narrow_problems(projects, &mut list);
+        }
         if !shows_details {
             return without_details(list);
         }

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use berth_futures::{boxed, spawn_blocking};
 use berth_usage::{Archive, Frame, Host, MAX_BYTES, Merge, Part, Selection};
+use berth_wire::grants::Projects;
 use berth_wire::usage::{UsageQuery, UsageReport};
 use tokio::sync::{Semaphore, watch};
 use tokio::time::timeout;
@@ -56,9 +57,14 @@ impl Usage {
 }
 
 impl Cluster {
-    /// The usage of all hosts that respond.
-    pub(crate) async fn usage_report(&self, query: UsageQuery) -> Result<UsageReport, ClusterError> {
+    /// The usage on all hosts that respond. With `projects`, only theirs.
+    pub(crate) async fn usage_report(
+        &self,
+        query: UsageQuery,
+        projects: Option<&Projects>,
+    ) -> Result<UsageReport, ClusterError> {
         let selection = Selection::new(query, now()).map_err(|error| ClusterError::bad_request(error.to_string()))?;
+        let selection = selection.within(projects.cloned());
         let encoded = serde_json::json!(selection).to_string();
         let question = Question {
             target: format!("{LOCAL_USAGE_PATH}?selection={}", url_encode(&encoded)),

@@ -19,6 +19,7 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
+use super::limited::{is_visible_event, limit_of};
 use super::project::Caller;
 use super::project_events::remote_request;
 use super::request_head::RequestHead;
@@ -89,8 +90,13 @@ impl Router {
         client.write_all(headers.as_bytes()).await?;
 
         let disconnected = super::forward::wait_for_disconnect(client)?;
+        let limit = limit_of(head);
         let sending = async {
             while let Some(mut event) = events.recv().await {
+                let mut projects = limit.projects().into_iter();
+                if projects.any(|projects| !is_visible_event(&self.store.snapshot(), projects, &event)) {
+                    continue;
+                }
                 if is_chunked {
                     event = format!("{:x}\r\n{event}\r\n", event.len());
                 }

@@ -8,6 +8,7 @@ use berth_cluster_model::services::images::{ClusterImage, ImageRemoval, built_fo
 use berth_cluster_model::services::ownership::image_owner;
 use berth_wire::docker::ImageSummary;
 use berth_wire::project_images::{ImageOutcome, ImageUse, RemovalReport, RemovalRequest};
+use berth_wire::reference::Reference;
 use http::{Method, StatusCode};
 
 use super::{KnownHost, LOCAL_TIMEOUT, RESPONSE_TIMEOUT, Router};
@@ -41,6 +42,20 @@ fn display_name(id: &str, removal: &ImageRemoval) -> String {
     Vec::from_iter(removal.tags.iter().map(String::as_str)).join(", ")
 }
 
+/// Leaves a deployer only its project's own names of the images. An image goes with its last name on each host.
+fn keep_own_names(project: &str, images: &mut BTreeMap<String, HeldImage>, request: &mut RemovalRequest) {
+    let is_own = |name: &String| Reference::parse(name).is_ok_and(|name| name.project() == Some(project));
+    images.retain(|_, held| {
+        held.image.tags.retain(is_own);
+        held.image.digests.retain(is_own);
+        held.holders.retain(|(_, tags)| tags.iter().any(is_own));
+        !held.holders.is_empty()
+    });
+
+    let own_name = |name: &String| Some(Reference::parse(name).ok()?.in_project(project).ok()?.to_string());
+    request.names = request.names.iter().filter_map(own_name).collect();
+}
+
 /// Spells the names as engines list them.
 fn with_familiar_names(request: RemovalRequest) -> RemovalRequest {
     let uses = request.uses.into_iter().map(|used| ImageUse {
@@ -60,6 +75,7 @@ impl Router {
         self: &Arc<Self>,
         project: &str,
         mut request: RemovalRequest,
+        is_deployer: bool,
     ) -> Result<RemovalReport, ClusterError> {
         let mut report = RemovalReport::default();
 
@@ -75,6 +91,10 @@ impl Router {
             for row in rows {
                 images.entry(row.id.clone()).or_default().add_holder(&host, row);
             }
+        }
+
+        if is_deployer {
+            keep_own_names(project, &mut images, &mut request);
         }
 
         let built = images.values().filter_map(|held| built_for(project, &held.image));

@@ -106,6 +106,15 @@ impl RequestHead {
         }
     }
 
+    /// Gives the request another body. Its own must have been read.
+    pub(super) fn replace_body(&mut self, body: &[u8]) {
+        let is_framing = |name: &str| ["content-length", "transfer-encoding"].map(|one| one.eq_ignore_ascii_case(name));
+        self.headers.retain(|(name, _)| !is_framing(name).contains(&true));
+        let length = body.len().to_string().into_bytes();
+        self.headers.push(("Content-Length".to_owned(), length));
+        self.rest = BytesMut::from(body);
+    }
+
     pub(super) fn has_body(&self) -> bool {
         self.content_length() > 0 || self.header("transfer-encoding").is_some()
     }

@@ -2,7 +2,7 @@
 //! can have the same volume name only through a host's own socket, or when `volume create` is followed by a
 //! container constrained to one host.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
@@ -304,10 +304,14 @@ impl Router {
         )))
     }
 
-    /// Whether any host has a volume. Fails if the one that has it, or may have it, does not respond.
-    pub(crate) async fn volume_exists(self: &Arc<Self>, name: &str) -> Result<bool, ClusterError> {
+    /// The labels of a volume, if any host has it. Fails if the one that has it, or may have it, does not respond.
+    pub(crate) async fn volume_labels(
+        self: &Arc<Self>,
+        name: &str,
+    ) -> Result<Option<BTreeMap<String, String>>, ClusterError> {
         let host = self.find_volume(name).await?;
-        Ok(self.engines.for_host(&host).volume(name).await?.is_some())
+        let volume = self.engines.for_host(&host).volume(name).await?;
+        Ok(volume.map(|volume| volume.labels.clone().unwrap_or_default()))
     }
 
     /// Handles `volume rm`. If this host has the volume, removes that copy, even if it is an empty duplicate.

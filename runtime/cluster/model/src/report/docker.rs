@@ -12,5 +12,5 @@ pub(super) mod tests;
 
 pub(super) use endpoint::published_ports;
 pub use filters::Filters;
-pub use services::{list_services, service_document};
+pub use services::{list_services, list_services_of, service_document};
 pub use tasks::{find_task, list_tasks, poll_delay, task_document};

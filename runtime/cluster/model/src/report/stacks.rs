@@ -15,8 +15,14 @@ use crate::services::summary::{stack_of, summarize};
 /// and their `time` is that of their last change, in Unix nanoseconds.
 #[must_use]
 pub fn summaries(state: &State, stack: Option<&str>) -> Vec<StackService> {
+    summaries_where(state, &|name| stack.is_none_or(|stack| stack == name))
+}
+
+/// Like [`summaries`], for the stacks whose names are wanted. A service without a stack has an empty one.
+#[must_use]
+pub fn summaries_where(state: &State, is_wanted: &dyn Fn(&str) -> bool) -> Vec<StackService> {
     let mut services: Vec<&Stored<Service>> = state.services.live().collect();
-    services.retain(|service| stack.is_none_or(|stack| stack == stack_of(service)));
+    services.retain(|service| is_wanted(stack_of(service)));
     services.sort_by(|left, right| left.name.cmp(&right.name));
 
     let summaries = services.into_iter().map(|service| StackService {

@@ -429,7 +429,7 @@ pub fn only_scales(state: &State, service: &Service, parsed: &ParsedSpec) -> boo
 }
 
 /// Whether `parsed` differs from the service's spec at most in its replicas and in the versions of its secrets.
-fn is_same_but_for_replicas(state: &State, service: &Service, parsed: &ParsedSpec) -> bool {
+pub(crate) fn is_same_but_for_replicas(state: &State, service: &Service, parsed: &ParsedSpec) -> bool {
     let current = &service.current;
     if parsed.spec.labels != current.spec.labels {
         return false;

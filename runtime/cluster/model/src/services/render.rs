@@ -24,23 +24,36 @@ pub fn has_host_users(spec: &TaskSpec) -> bool {
 /// The create request for a placed task. File number N of `revision.spec.files` is bound from `{files_dir}/{N}`.
 #[must_use]
 pub fn create_body(state: &State, service: &Service, revision: &Revision, task: &Task, files_dir: &str) -> Value {
-    let spec = &revision.spec;
-    let mut template = TaskTemplate::clone(&spec.template);
+    let mut template = TaskTemplate::clone(&revision.spec.template);
     // The deploy has already refused invalid templates and options.
     Context::new(state, service, task, task.host.as_ref()).expand_container(&mut template.container_spec);
+
+    let container = &mut template.container_spec;
+    container.labels = labels(state, &container.labels, service, task);
+    container.mounts = mounts(revision, std::mem::take(&mut container.mounts), files_dir);
+    translate(&revision.spec, template)
+}
+
+/// The request of any task of the service with this name and these labels, without what Berth adds for one task.
+pub(crate) fn sample_body(spec: &TaskSpec, name: &str, labels: &BTreeMap<String, String>) -> Value {
+    let mut template = TaskTemplate::clone(&spec.template);
+    Context::sample(name, labels).expand_container(&mut template.container_spec);
+    translate(spec, template)
+}
+
+/// `template` is that of `spec`, with its placeholders filled in.
+fn translate(spec: &TaskSpec, mut template: TaskTemplate) -> Value {
     let options = Options::parse(&template.container_spec).unwrap_or_default();
 
     // There is no restart policy, because the scheduler replaces a task that ends.
     let mut request = CreateRequest::default();
     template.swap_settings(&mut request);
-
     let container = template.container_spec;
-    let config = &mut request.config;
     let host = &mut request.host_config;
+
     let grace = container.stop_grace_period.unwrap_or(DEFAULT_GRACE_NANOS);
-    config.stop_timeout = grace.unsigned_abs().div_ceil(1_000_000_000).try_into().ok();
-    config.labels = labels(state, &config.labels, service, task);
-    host.mounts = Some(mounts(revision, container.mounts, files_dir));
+    request.config.stop_timeout = grace.unsigned_abs().div_ceil(1_000_000_000).try_into().ok();
+    host.mounts = Some(container.mounts);
     host.extra_hosts = Some(extra_hosts(&container.hosts));
     host.security_opt = Some(security_options(&container.privileges));
     add_networks_and_ports(spec, &mut request);

@@ -21,6 +21,7 @@ use super::goals::removal_steps;
 use super::resources::{Resources, orphans, preview};
 use super::verdict::judge;
 use super::{Draft, Request};
+use crate::deployers::check_unclaimed;
 use crate::report::backups::unsaved_data;
 use crate::report::deploy::describe_change;
 use crate::report::forecast::{DeployStep, forecast_project};
@@ -106,6 +107,8 @@ pub fn check(
     let mut planned = Vec::new();
     for (submitted, service) in up.services.iter().zip(&mut services) {
         let step = plan(&preview, request, submitted, service).map_err(|error| in_service(submitted, error))?;
+        check_unclaimed(state, &step.deploy.parsed.spec, &submitted.external_volumes)
+            .map_err(|error| in_service(submitted, error))?;
         let mounted = step.deploy.parsed.task.files.iter();
         let own = mounted.filter(|file| own_files.contains(file.secret.as_str()));
         service.spec.file_versions = own

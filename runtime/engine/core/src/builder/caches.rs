@@ -40,6 +40,7 @@ impl StageBuild<'_> {
         flag: &MountFlag,
     ) -> Result<CacheGuard, Failure> {
         let id = flag.option(&["id"]).unwrap_or(&flag.target);
+        let id = self.builder.request.cache_key(id);
         let (lock_mode, instances) = match flag.option(&["sharing"]).unwrap_or("shared") {
             "shared" => (FlockOperation::NonBlockingLockShared, 1),
             "locked" => (FlockOperation::NonBlockingLockExclusive, 1),
@@ -55,7 +56,7 @@ impl StageBuild<'_> {
         loop {
             for number in 0..instances {
                 let id = if number == 0 {
-                    id.to_owned()
+                    id.clone()
                 } else {
                     format!("{id}#{number}")
                 };

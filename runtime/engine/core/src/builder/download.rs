@@ -16,6 +16,7 @@ use tokio::time::timeout;
 use super::Builder;
 use super::sources::ResolvedSource;
 use crate::model::error::Failure;
+use crate::service::engine_handle::deployers::Target;
 
 /// Size limit of a downloaded file.
 const MAX_DOWNLOAD_BYTES: u64 = 64 << 30;
@@ -55,7 +56,9 @@ impl Builder {
         }
 
         let fetching = async {
-            let file = self.engine.registries().download(url, MAX_DOWNLOAD_BYTES).await;
+            let is_deployer = self.request.deployer.is_some();
+            let registries = self.engine.registries_for(is_deployer, Target::File).await?;
+            let file = registries.download(url, MAX_DOWNLOAD_BYTES).await;
             let file = file.map_err(|error| failed(error.to_string()))?;
             let name = file.name.clone();
             if name.is_none() && into_directory {

@@ -1,7 +1,10 @@
 //! `RUN`: runs a command in a container of the intermediate image and commits its changes as a layer.
 
+use std::collections::BTreeMap;
+
 use berth_images::{BuiltLayer, HereDocument, Instruction, digest_of};
 use berth_wire::docker::{ContainerConfig, CreateRequest, HostConfig, ImageConfig, Words};
+use berth_wire::labels::OWNER_LABEL;
 
 use super::caches::CacheGuard;
 use super::mounts::Mounts;
@@ -112,6 +115,11 @@ impl StageBuild<'_> {
             BuildFailure::at_instruction(self.builder.dockerfile_name(), instruction, reason).into()
         };
         check_run_flags(instruction).map_err(failed)?;
+        if self.builder.request.deployer.is_some() && instruction.flag("network") == Some("host") {
+            return Err(failed(
+                "a deployer may not use --network=host. An admin can build this image".to_owned(),
+            ));
+        }
         let (args, script) = self.run_arguments(instruction);
 
         // As in Docker, the history shows the declared build arguments, and no undeclared proxy arguments.
@@ -284,6 +292,9 @@ impl StageBuild<'_> {
         if !command.network.is_empty() {
             host_config.network_mode.clone_from(&command.network);
         }
+        if self.builder.request.deployer.is_some() && host_config.network_mode != "none" {
+            engine.build_network().await?.clone_into(&mut host_config.network_mode);
+        }
         if let Some(script) = &command.script {
             let mount = self.create_script_mount(script)?;
             host_config.mounts.get_or_insert_default().push(mount);
@@ -297,12 +308,16 @@ impl StageBuild<'_> {
             .actions
             .with_image_store(move |images| Ok(images.register_temporary_image(&draft, config)))
             .await?;
+        let mut labels = BTreeMap::from([(BUILD_CONTAINER_LABEL.to_owned(), String::new())]);
+        if let Some(deployer) = &self.builder.request.deployer {
+            labels.insert(OWNER_LABEL.to_owned(), deployer.project.clone());
+        }
         let request = CreateRequest {
             config: ContainerConfig {
                 image: temp_image.clone(),
                 cmd: Some(Words(command.args.clone())),
                 env: environment,
-                labels: [(BUILD_CONTAINER_LABEL.to_owned(), String::new())].into(),
+                labels,
                 ..ContainerConfig::default()
             },
             host_config,

@@ -110,7 +110,8 @@ impl<'a> StageBuild<'a> {
             StepAction::Copy(copy_plan) => copy_plan.digest(),
             StepAction::Run(command) => command.cache_key(),
         };
-        let parts = [self.built.key.as_str(), &step.created_by, &config, content];
+        let previous = self.builder.request.cache_key(&self.built.key);
+        let parts = [previous.as_str(), &step.created_by, &config, content];
         let key = digest_of(&serde_json::to_vec(&parts)?);
 
         let actions = &self.builder.engine.actions;

@@ -179,6 +179,7 @@ impl Actions {
         given: &ResolveContext,
     ) -> Result<ResolvedRequest, PlanError> {
         let facts = self.shared.current_host_info();
+        let image = &*merge::inheritable(request, image);
 
         // Only the spec gets the built-in rotation, so that `docker inspect` does not show it.
         let cluster_log_options = self.shared.gate.as_ref().and_then(|gate| gate.log_options());

@@ -54,6 +54,27 @@ pub struct BuildRequest {
     pub contexts: BTreeMap<String, NamedContext>,
     /// Source of images from other cluster hosts, tried first for the images that the build references.
     pub image_source: Option<Arc<dyn ImageSource>>,
+    /// Set if a deployer has asked for the build.
+    pub deployer: Option<BuildDeployer>,
+}
+
+/// Whom a deployer's build is for. It uses only that project's images and caches.
+#[derive(Debug, Clone)]
+pub struct BuildDeployer {
+    /// The project of the image's names.
+    pub project: String,
+    /// All projects of the grant.
+    pub projects: berth_wire::grants::Projects,
+}
+
+impl BuildRequest {
+    /// The key of a cached step or a cache mount, which is another for each deployer's project.
+    pub(crate) fn cache_key(&self, key: &str) -> String {
+        match &self.deployer {
+            Some(BuildDeployer { project, .. }) => format!("\0{project}\0{key}"),
+            None => key.to_owned(),
+        }
+    }
 }
 
 /// Provides images from the other hosts of a cluster.

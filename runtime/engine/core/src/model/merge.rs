@@ -1,11 +1,35 @@
 //! Merges a create request with the image's and the daemon's defaults, as shown by inspect.
 
+use std::borrow::Cow;
+
 use berth_plan::{MASKED_PATHS, READ_ONLY_PATHS};
 use berth_wire::docker::{ContainerConfig, CreateRequest, HealthConfig, HostConfig, ImageConfig, Words};
 use berth_wire::keys_labels::is_keys_label;
+use berth_wire::labels::OWNER_LABEL;
+use berth_wire::labels::proxies::{is_proxy_label, is_proxy_variable};
 
 /// Docker's default size of `/dev/shm`.
 const SHM_SIZE: i64 = 64 * 1024 * 1024;
+
+/// What a container may take from its image. The cluster has checked only the request of a deployer's container, so
+/// that inherits nothing that Berth, Compose or a shared proxy would obey.
+pub(crate) fn inheritable<'a>(request: &CreateRequest, image: &'a ImageConfig) -> Cow<'a, ImageConfig> {
+    if !request.config.labels.contains_key(OWNER_LABEL) {
+        return Cow::Borrowed(image);
+    }
+
+    let mut image = image.clone();
+    image.labels.retain(|name, value| {
+        let is_reserved = ["berth.", "com.docker."].iter().any(|prefix| name.starts_with(prefix));
+        let is_harmless = name.starts_with("berth.check.") || name == "berth.drain";
+        (is_harmless || !is_reserved) && !is_proxy_label(name, value)
+    });
+    image.env.retain(|variable| {
+        let (name, value) = variable.split_once('=').unwrap_or((variable, ""));
+        !is_proxy_variable(name, value)
+    });
+    Cow::Owned(image)
+}
 
 /// The request's `Config`, merged with the image's.
 pub(crate) fn merge_config(request: &CreateRequest, image: &ImageConfig, id: &str) -> ContainerConfig {

@@ -3,6 +3,7 @@
 mod commit;
 mod containers;
 mod copies;
+pub(crate) mod deployers;
 mod distribution;
 mod dry_run;
 mod execs;
@@ -69,6 +70,7 @@ pub struct EngineHandle {
     data_dir: Arc<Path>,
     id: Arc<str>,
     registries: Registries,
+    deployers: Arc<deployers::Deployers>,
     /// Layer downloads in progress.
     layers: Arc<LayerJobs>,
     unneeded_copies: Arc<UnneededCopies>,
@@ -90,6 +92,7 @@ impl EngineHandle {
             data_dir,
             id,
             registries,
+            deployers: Arc::default(),
             layers: Arc::default(),
             unneeded_copies: Arc::default(),
         }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use axum::body::Body;
-use berth_engine::{BuildEvent, BuildRequest, Credentials, decode_map_header};
+use berth_engine::{BuildDeployer, BuildEvent, BuildRequest, Credentials, decode_map_header};
 use berth_wire::docker::{HostConfig, ProgressMessage, Ulimit};
 use berth_wire::maps::CollectMap as _;
 use http::{HeaderMap, Request};
@@ -67,6 +67,10 @@ fn parse_build_request(params: &Params, headers: &HeaderMap) -> Result<BuildRequ
 
     Ok(BuildRequest {
         image_source: None,
+        deployer: params.projects().map(|projects| BuildDeployer {
+            project: params.get_or_empty("berth-project").to_owned(),
+            projects,
+        }),
         dockerfile: dockerfile.to_owned(),
         text: None,
         names: params.all("t").into_iter().filter(|name| !name.is_empty()).collect(),

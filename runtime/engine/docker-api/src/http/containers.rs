@@ -49,7 +49,10 @@ const HEALTH_STATES: [&str; 4] = ["starting", "healthy", "unhealthy", "none"];
 pub(crate) async fn list(api: &Arc<Api>, params: &Params) -> ApiResult {
     let filters = Filters::parse(params.get_or_empty("filters"), &LIST_FILTERS)?;
     validate_filter_values(&filters)?;
-    let containers = api.engine.containers().list().await?;
+    let mut containers = api.engine.containers().list().await?;
+    if let Some(projects) = params.projects() {
+        containers.retain(|container| projects.owns(berth_wire::network::owner::project_of(&container.config.labels)));
+    }
     let limit = params.get_or_empty("limit").parse::<usize>().ok();
     let limit = limit.filter(|limit| *limit > 0);
     let includes_stopped = params.flag("all") || limit.is_some() || has_status_filter(&filters);

@@ -9,6 +9,11 @@ pub(crate) struct Params {
 }
 
 impl Params {
+    /// The projects to which the cluster socket has limited the request.
+    pub(crate) fn projects(&self) -> Option<berth_wire::grants::Projects> {
+        berth_wire::grants::Projects::from_parameter(self.get_or_empty(berth_wire::grants::PROJECTS_PARAMETER))
+    }
+
     /// Reads a query. A parameter without `=` has an empty value.
     pub(crate) fn parse(query: &str) -> Self {
         let pairs = query

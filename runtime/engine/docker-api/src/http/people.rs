@@ -2,18 +2,22 @@
 //!
 //! Each request is parsed here and gets a connection of its own, so that none can hide behind another.
 
+mod subjects;
+
 use std::sync::Arc;
 
 use axum::body::Body;
 use berth_access::audit;
+use berth_access_port::routes;
 use berth_wire::access::{ClientInfo, Identity, Role};
 use berth_wire::message;
 use berth_wire::message::Message;
-use http::{HeaderMap, HeaderValue, Request, Response, StatusCode, header};
+use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, header};
 use http_body::Body as _;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 use serde::{Deserialize, Serialize};
 
+use self::subjects::Subject;
 use super::websocket::is_same_origin;
 use super::{Api, ApiResult, Params, cluster_port, split_version};
 use crate::error::Failure;
@@ -59,28 +63,39 @@ pub(super) async fn serve(api: &Arc<Api>, caller: &FromPerson, request: Request<
         Some(name) => format!("{path}?name={name}"),
         None => path.to_owned(),
     };
-    let audited = audit::Request::new(&caller.client, &action, &object);
+    let mut audited = audit::Request::new(&caller.client, &action, &object);
 
     let mut request = match authorize(api, caller, request.method().as_str(), path) {
         Ok(Role::Admin) => request,
-        Ok(Role::ReadOnly) => plain_read(&request, minor, path)?,
+        Ok(role @ (Role::Deployer | Role::ReadOnly)) => rebuild(request, role, minor, path)?,
         Err(cause) => {
             audited.log_denial(cause.text());
             let person = &audited.who.1;
             return Err(Failure::Denied(message!("person {person:?}: {}", cause)));
         }
     };
-
     let client = serde_json::to_vec(&caller.client).unwrap_or_default();
     let client = HeaderValue::from_bytes(&client).map_err(|error| Failure::Denied(error.to_string().into()))?;
     request.headers_mut().insert(berth_access_port::CLIENT_HEADER, client);
 
     let is_change = !request.method().is_safe() || request.headers().contains_key(header::UPGRADE);
+    // A copy out of a container is a read, but shows as much as a console.
+    let is_change = is_change || (request.method() == Method::GET && path.ends_with("/archive"));
+    let subject = if is_change {
+        subjects::find(api, path).await
+    } else {
+        Subject::default()
+    };
+    (audited.project, audited.service) = (&subject.project, &subject.service);
     let mut change = is_change.then(|| AuditedChange {
         request: audited,
         result: "unknown".to_owned(),
     });
     let mut response = cluster_port::proxy(api, request).await?;
+    let is_limited = caller.client.identity.projects().is_some();
+    if is_limited && change.is_none() && response.status() == StatusCode::FORBIDDEN {
+        audited.log_denial("it is outside the grant's projects");
+    }
     if let Some(change) = &mut change {
         change.result = audit_result(&response);
     }
@@ -95,7 +110,9 @@ pub(super) async fn serve(api: &Arc<Api>, caller: &FromPerson, request: Request<
 fn audit_result(response: &Response<Body>) -> String {
     let status = response.status();
     let is_stream = response.body().size_hint().exact().is_none();
-    if status >= StatusCode::BAD_REQUEST {
+    if status == StatusCode::FORBIDDEN {
+        "denied".to_owned()
+    } else if status >= StatusCode::BAD_REQUEST {
         status.as_str().to_owned()
     } else if is_stream || status.is_informational() {
         "started".to_owned()
@@ -116,12 +133,20 @@ fn authorize(api: &Api, caller: &FromPerson, method: &str, path: &str) -> Result
             "the grant is revoked or expired, or this host cannot confirm it"
         ));
     }
+    let segments: Vec<&str> = path.split('/').skip(1).collect();
     match (person.role, method, path) {
         _ if caller.is_cross_site => Err(message!("requests from other sites are rejected")),
-        (Role::ReadOnly, ..) if !is_read(method, path) => Err(message!(
-            "the role read-only cannot {method} {path}. That needs another grant: {}",
-            berth_access::grant_remedy("admin")
+        (Role::Deployer, "POST", "/grpc" | "/session") => Err(message!(
+            "the role deployer cannot use BuildKit. Set DOCKER_BUILDKIT=0, or build with berth"
         )),
+        (role @ (Role::Deployer | Role::ReadOnly), ..) if routes::permit(person, method, &segments).is_none() => {
+            let limit = person.projects().map(|projects| format!(" for {projects}"));
+            let limit = limit.unwrap_or_default();
+            Err(message!(
+                "the role {role}{limit} cannot {method} {path}. That needs another grant: {}",
+                berth_access::grant_remedy("admin")
+            ))
+        }
         (_, "POST", "/swarm/leave" | "/berth/authority") => Err(message!(
             "this would close the port before the result is known: run it on the host itself"
         )),
@@ -129,69 +154,26 @@ fn authorize(api: &Api, caller: &FromPerson, method: &str, path: &str) -> Result
     }
 }
 
-/// The allowlist of `read-only`. It lacks the GETs that return files or tokens, attach, or call a registry.
-fn is_read(method: &str, path: &str) -> bool {
-    if !matches!((method, path), ("GET", _) | ("HEAD", "/_ping")) {
-        return false;
-    }
-
-    let segments: Vec<&str> = path.split('/').skip(1).collect();
-    let is_plain = |segment: &&str| !matches!(*segment, "" | "." | "..") && !segment.contains(['?', '#', '%']);
-    if !segments.iter().all(is_plain) {
-        return false;
-    }
-
-    // `docker inspect` tries a name, which may have slashes, as each kind of object, and gives up at a 403.
-    matches!(
-        segments[..],
-        ["_ping" | "version" | "info" | "events" | "metrics" | "plugins"]
-            | ["system", "df"]
-            | ["containers" | "images", "json"]
-            | ["containers", _, "logs" | "stats" | "top" | "changes"]
-            | ["exec", _, "json"]
-            | ["containers" | "images" | "plugins", _, .., "json"]
-            | ["images", _, .., "history"]
-            | ["networks" | "volumes" | "nodes" | "services" | "tasks" | "secrets" | "configs"]
-            | [
-                "networks" | "volumes" | "nodes" | "services" | "tasks" | "secrets" | "configs",
-                _
-            ]
-            | ["services" | "tasks", _, "logs"]
-            | ["berth", "logs", _]
-            | [
-                "berth",
-                "hosts" | "crashed" | "placements" | "moves" | "authority" | "network" | "stacks" | "https"
-            ]
-            | ["berth", "problems" | "history" | "usage" | "logs" | "client"]
-            | ["berth", "history" | "https" | "usage", "local"]
-            | ["berth", "placements" | "stacks" | "releases" | "deploys" | "drains", _]
-            | ["berth", "deploys", _, _]
-            | ["berth", "backups", "policies", _]
-            | ["berth", "access", "containers"]
-            | ["berth", "backups", "restores"]
-            | ["berth", "network", "local" | "path"]
-            | ["berth", "backups", "status" | "snapshots"]
-    )
-}
-
-/// Rebuilds a request from what was authorized, without body or upgrade, so that no later parser reads it otherwise.
-fn plain_read(request: &Request<Body>, minor: u32, path: &str) -> Result<Request<Body>, Failure> {
+/// Rebuilds a request from what was authorized, so that no later parser reads it otherwise. That of `read-only` has no
+/// body or upgrade.
+fn rebuild(request: Request<Body>, role: Role, minor: u32, path: &str) -> Result<Request<Body>, Failure> {
     // A config is a file, and `read-only` reads no files.
-    let restriction = if path.starts_with("/configs") {
-        "berth-omit-data=1&"
-    } else {
-        ""
-    };
+    let omits_data = role == Role::ReadOnly && path.starts_with("/configs");
+    let restriction = if omits_data { "berth-omit-data=1&" } else { "" };
     let path = utf8_percent_encode(path, PATH_ESCAPES);
     let query = request.uri().query().unwrap_or_default();
+    let uri = format!("/v1.{minor}{path}?{restriction}{query}");
 
-    let mut plain = Request::builder()
-        .method(request.method())
-        .uri(format!("/v1.{minor}{path}?{restriction}{query}"));
-    for name in [header::HOST, header::ACCEPT, header::USER_AGENT] {
-        if let Some(value) = request.headers().get(&name) {
-            plain = plain.header(name, value);
+    let mut rebuilt = request;
+    if role == Role::ReadOnly {
+        let mut plain = Request::new(Body::empty());
+        plain.method_mut().clone_from(rebuilt.method());
+        for name in [header::HOST, header::ACCEPT, header::USER_AGENT] {
+            let value = rebuilt.headers_mut().remove(&name);
+            plain.headers_mut().extend(value.map(|value| (name, value)));
         }
+        rebuilt = plain;
     }
-    plain.body(Body::empty()).map_err(|_| Failure::NoSuchPage)
+    *rebuilt.uri_mut() = uri.parse().map_err(|_| Failure::NoSuchPage)?;
+    Ok(rebuilt)
 }

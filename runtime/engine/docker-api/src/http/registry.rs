@@ -134,9 +134,14 @@ fn push_progress_messages(event: PushEvent) -> Vec<ProgressMessage> {
     }
 }
 
-pub(super) async fn login(api: &Arc<Api>, request: Request<Body>) -> ApiResult {
+pub(super) async fn login(api: &Arc<Api>, params: &Params, request: Request<Body>) -> ApiResult {
     let credentials: Credentials = body::read_json(request).await?;
-    let token = api.engine.images().login(credentials.normalized()?).await?;
+    let is_deployer = params.projects().is_some();
+    let token = api
+        .engine
+        .images()
+        .login(credentials.normalized()?, is_deployer)
+        .await?;
     document(
         StatusCode::OK,
         &LoginResponse {

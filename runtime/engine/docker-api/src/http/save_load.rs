@@ -42,6 +42,7 @@ pub(super) async fn load(api: &Arc<Api>, params: &Params, request: Request<Body>
     let archive = transfer::begin_archive_upload(api, request).await?;
     let (sender, events) = mpsc::channel(EVENT_QUEUE_CAPACITY);
     let engine = api.engine.clone();
+    let projects = params.projects();
     let work = async move {
         let layers = sender.clone();
         let on_layer = move |diff_id: &str, size: u64| {
@@ -51,7 +52,7 @@ pub(super) async fn load(api: &Arc<Api>, params: &Params, request: Request<Body>
                 drop(layers.try_send(LoadEvent::Layer { diff_id, size }));
             }
         };
-        for loaded in engine.images().load_image(archive, on_layer).await? {
+        for loaded in engine.images().load_image(projects, archive, on_layer).await? {
             if sender.send(LoadEvent::Loaded(Box::new(loaded))).await.is_err() {
                 break;
             }

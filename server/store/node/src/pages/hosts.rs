@@ -42,13 +42,11 @@ pub(crate) async fn serve_host_info(
     request: Request,
 ) -> Result<Response, RouteError> {
     require_method(request.method(), "GET,HEAD")?;
-    let is_person = RequestCredentials::new(request.headers(), request.extensions())
-        .client
-        .is_person();
-    let may_see_logs = is_person || app.handle.latest_state().view.auth().is_enabled();
-
+    let client = RequestCredentials::new(request.headers(), request.extensions()).client;
+    let may_see_logs = client.is_person() || app.handle.latest_state().view.auth().is_enabled();
+    let projects = client.info.identity.projects().cloned();
     let page = match &app.host_pages {
-        Some(pages) => pages.respond(&path, may_see_logs).await,
+        Some(pages) => pages.respond(&path, may_see_logs, projects.as_ref()).await,
         None if path == PROBLEMS_PAGE => own_problems(&app, may_see_logs),
         None => None,
     };

@@ -18,7 +18,7 @@ pub(crate) async fn serve_index_html(request: Request) -> Result<Response, Route
     require_method(request.method(), "GET,HEAD")?;
     let client = RequestCredentials::new(request.headers(), request.extensions()).client;
     let text = match &client.info.identity {
-        Identity::Person(person) => index_html_for(&person.role.to_string()).into(),
+        Identity::Person(person) => index_html_for(&person.role.to_string(), &person.scope.projects.to_string()).into(),
         Identity::Anonymous | Identity::Host | Identity::Certified(_) | Identity::Container(_) => {
             INDEX_HTML.text.into()
         }

@@ -187,7 +187,7 @@ pub(crate) async fn authorize_route(
 
 /// The allowlist of routes. Locks and elections then check their keys.
 fn is_open_to(restricted: Restricted, method: &Method, path: &[u8]) -> bool {
-    const FOR_BOTH: [&str; 7] = [
+    const FOR_ALL: [&str; 7] = [
         "/version",
         "/health",
         "/livez",
@@ -196,18 +196,22 @@ fn is_open_to(restricted: Restricted, method: &Method, path: &[u8]) -> bool {
         "/v2/machines",
         "/v2/stats/self",
     ];
-    const FOR_READ_ONLY: [&str; 8] = [
+    // The cluster leaves other projects out of these.
+    const FOR_PEOPLE: [&str; 5] = [
         "/ui",
-        "/metrics",
-        "/v2/stats",
         "/v2/auth/enable",
-        "/berth/members",
         "/berth/hosts",
         "/berth/problems",
         "/berth/history",
     ];
+    const FOR_READ_ONLY: [&str; 3] = ["/metrics", "/v2/stats", "/berth/members"];
     let is_in = |routes: &[&str]| routes.iter().any(|route| is_within(path, route.as_bytes()));
-    let is_listed = is_in(&FOR_BOTH) || (restricted == Restricted::ReadOnly && is_in(&FOR_READ_ONLY));
+    let is_listed = is_in(&FOR_ALL)
+        || match restricted {
+            Restricted::Container => false,
+            Restricted::Projects { .. } => is_in(&FOR_PEOPLE),
+            Restricted::ReadOnly => is_in(&FOR_PEOPLE) || is_in(&FOR_READ_ONLY),
+        };
     let is_read = matches!(*method, Method::GET | Method::HEAD);
     (is_listed && is_read) || is_in(&["/mod/v2/lock", "/mod/v2/leader"])
 }

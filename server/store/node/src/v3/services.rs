@@ -129,7 +129,10 @@ fn is_open_to(restricted: Restricted, method: &str) -> bool {
         "Range" | "Put" | "Txn" | "DeleteRange" | "Watch" | "LeaseTimeToLive" | "Leader" | "Observe" | "MemberList"
         | "Status" | "Alarm" | "AuthStatus" | "Check" => true,
         "LeaseGrant" | "LeaseRevoke" | "LeaseKeepAlive" | "Lock" | "Unlock" | "Campaign" | "Proclaim" | "Resign" => {
-            restricted == Restricted::Container
+            matches!(
+                restricted,
+                Restricted::Container | Restricted::Projects { may_write: true }
+            )
         }
         "LeaseLeases" => restricted == Restricted::ReadOnly,
         _ => false,

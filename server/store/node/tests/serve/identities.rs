@@ -21,6 +21,7 @@ pub(crate) fn person(role: Role) -> ClientInfo {
         identity: Identity::Person(Person {
             name: "ops".to_owned(),
             role,
+            scope: berth_wire::grants::GrantScope::default(),
         }),
         url: "https://192.0.2.1:3379".to_owned(),
         ..ClientInfo::default()

@@ -203,7 +203,7 @@ fn logins(services: &[ServicePlan]) -> BTreeMap<String, String> {
     let mut by_image = BTreeMap::new();
     for service in services {
         let image = &service.spec.task_template.container_spec.image;
-        let Ok(reference) = parse_reference(image) else {
+        let Ok(reference) = parse_reference(image).map(|name| name.source()) else {
             continue;
         };
         let known = by_registry.entry(reference.registry().to_owned());

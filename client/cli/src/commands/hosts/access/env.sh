@@ -1,5 +1,5 @@
 # Configures docker, etcdctl and berth for the grant of {name}. Load it with `. DIRECTORY/env`.
-# To use another host, first set BERTH_ACCESS_HOST to its address.
+# It takes the first host that responds. To choose one, first set BERTH_ACCESS_HOST to its address.
 
 berth_host=${BERTH_ACCESS_HOST:-{host}}
 case $berth_host in \[*) ;; *:*) berth_host="[$berth_host]" ;; esac
@@ -18,6 +18,15 @@ if [ -z "$berth_dir" ]; then
     return 1
 fi
 
+if [ -z "${BERTH_ACCESS_HOST:-}" ] && [ -n "$(echo {other_hosts})" ] && command -v curl >/dev/null; then
+    for berth_next in {host} {other_hosts}; do
+        if curl -gsf --noproxy '*' --max-time 2 -o /dev/null --cacert "$berth_dir/ca.pem" --cert "$berth_dir/cert.pem" \
+            --key "$berth_dir/key.pem" "https://$berth_next:{docker_port}/_ping"; then
+            berth_host=$berth_next
+            break
+        fi
+    done
+fi
 export DOCKER_HOST="tcp://$berth_host:{docker_port}" DOCKER_TLS_VERIFY=1 DOCKER_CERT_PATH="$berth_dir"
 export BERTH_HOST="$DOCKER_HOST" BERTH_TLS_VERIFY=1 BERTH_CERT_PATH="$berth_dir"
 export BERTH_ENDPOINTS="https://$berth_host:{keys_port}" BERTH_PREFIX={prefix}
@@ -35,4 +44,4 @@ if [ -x "$(command -v etcdctl)" ] && (unset ETCDCTL_API; etcdctl version) >/dev/
 fi
 # These would override the settings above.
 unset DOCKER_CONTEXT BERTH_TLS_CACERT BERTH_TLS_CERT BERTH_TLS_KEY
-unset berth_host berth_dir berth_file
+unset berth_host berth_dir berth_file berth_next

@@ -7,6 +7,7 @@ use berth_cluster_model::{CommandError, State};
 use berth_wire::deploys::{DeployProgress, Submitted};
 
 use super::find;
+use crate::caller::Limit;
 use crate::cluster::JoinedHost;
 use crate::error::ClusterError;
 
@@ -17,6 +18,7 @@ type MakeDraft<'a> = dyn Fn(&State) -> Result<Option<Draft>, CommandError> + Syn
 pub(super) struct Submitter {
     pub(super) joined: Arc<JoinedHost>,
     pub(super) request: Request,
+    pub(super) limit: Limit,
 }
 
 /// The outcome of one attempt at a submission.

@@ -36,6 +36,7 @@ pub(super) async fn submit(
     let hosts = survey(joined, state, project, number).await?;
     let plan_in = |state: &State| releases::plan_rollback(state, project, number, &hosts, Scheduler::preview_hosts);
     let plan = plan_in(state)?;
+    submitter.admit_rollback(state, number, &plan).await?;
     check_images(joined, state, project, number, &plan).await?;
 
     // A service that is created again gets the same ID in each draft, so that the stored parts stay valid.

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use berth_cluster_model::State;
+use berth_cluster_model::services::SpecImages;
 use berth_cluster_model::services::https::password;
 use berth_cluster_model::services::parse::ParsedSpec;
 use berth_cluster_model::submit::ResolvedService;
@@ -14,6 +15,7 @@ use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 
 use super::in_context;
+use super::limited::KeptImages;
 use crate::api::https::check_certificate;
 use crate::api::network::taken_port_warnings;
 use crate::api::specs::{self, ImageResolver, SpecRequest, messages, new_service_id};
@@ -75,6 +77,7 @@ impl ServiceResolver {
     pub(super) async fn resolve_all(
         self,
         services: &mut [SubmittedService],
+        mut kept_images: KeptImages,
     ) -> Result<Vec<(ResolvedService, ServiceDetails)>, ClusterError> {
         let resolver = Arc::new(self);
         let permits = Arc::new(Semaphore::new(MAX_CONCURRENT_LOOKUPS));
@@ -85,9 +88,10 @@ impl ServiceResolver {
             let permits = Arc::clone(&permits);
             let object = format!("service {}", service.name);
             let spec = service.spec.take();
+            let kept_images = kept_images.remove(&service.name);
             calls.spawn(async move {
                 let _permit = permits.acquire().await;
-                let result = resolver.resolve(spec).await;
+                let result = resolver.resolve(spec, kept_images).await;
                 (index, result.map_err(|error| in_context(&object, &error)))
             });
         }
@@ -97,9 +101,14 @@ impl ServiceResolver {
         results.into_iter().map(|(_, result)| result).collect()
     }
 
-    async fn resolve(&self, spec: Value) -> Result<(ResolvedService, ServiceDetails), ClusterError> {
+    async fn resolve(
+        &self,
+        spec: Value,
+        kept_images: Option<SpecImages>,
+    ) -> Result<(ResolvedService, ServiceDetails), ClusterError> {
         let Self { joined, preview, .. } = self;
         let mut request = SpecRequest::new(spec)?;
+        request.kept_images = kept_images;
         let parsed = request.spec.prepare(preview, now_nanos())?.parsed;
         let stored = preview.services.named(&parsed.name).map(|service| &*service.value);
         let id = stored.map_or_else(new_service_id, |service| Ok(service.id.clone()))?;

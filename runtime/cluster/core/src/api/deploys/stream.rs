@@ -12,6 +12,8 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::api::channel_body::ChannelBody;
+use crate::api::concealment::concealed_json;
+use crate::caller::Limit;
 use crate::state::ClusterStore;
 
 /// Each change of the state wakes a follower. Those within this time share one reading of the deploy.
@@ -20,11 +22,11 @@ const READ_INTERVAL: Duration = Duration::from_millis(20);
 const MAX_QUEUED_LINES: usize = 1;
 
 /// Responds with `first`, and then with a line for each change until the deploy has ended.
-pub(super) fn follow(store: Arc<ClusterStore>, project: String, first: DeployProgress) -> Response {
+pub(super) fn follow(store: Arc<ClusterStore>, limit: Limit, project: String, first: DeployProgress) -> Response {
     let (output, lines) = mpsc::channel(MAX_QUEUED_LINES);
     berth_futures::spawn(async move {
         tokio::select! {
-            _ = send_changes(&store, &project, first, &output) => {}
+            _ = send_changes(&store, &limit, &project, first, &output) => {}
             () = output.closed() => {}
         }
     });
@@ -38,6 +40,7 @@ pub(super) fn follow(store: Arc<ClusterStore>, project: String, first: DeployPro
 /// `None` if it stops before the end: the client has left, the deploy is deleted, or this host has lost the majority.
 async fn send_changes(
     store: &ClusterStore,
+    limit: &Limit,
     project: &str,
     mut last: DeployProgress,
     output: &mpsc::Sender<Vec<u8>>,
@@ -45,7 +48,7 @@ async fn send_changes(
     let mut views = store.view.clone();
     // The state may have changed since `last` was read.
     views.mark_changed();
-    output.send(line(&last)?).await.ok()?;
+    output.send(line(store, limit, &last)?).await.ok()?;
 
     let mut heartbeat = Instant::now() + HEARTBEAT_INTERVAL;
     while !last.phase.has_ended() {
@@ -62,7 +65,7 @@ async fn send_changes(
 
         let current = progress(&store.snapshot(), project, &last.id)?;
         if current != last {
-            output.send(line(&changes(&last, &current))?).await.ok()?;
+            output.send(line(store, limit, &changes(&last, &current))?).await.ok()?;
             heartbeat = Instant::now() + HEARTBEAT_INTERVAL;
             last = current;
         }
@@ -81,8 +84,11 @@ fn changes(last: &DeployProgress, current: &DeployProgress) -> DeployProgress {
     changes
 }
 
-fn line(progress: &DeployProgress) -> Option<Vec<u8>> {
+fn line(store: &ClusterStore, limit: &Limit, progress: &DeployProgress) -> Option<Vec<u8>> {
     let mut line = serde_json::to_vec(progress).ok()?;
+    if let Some(projects) = limit.projects() {
+        line = concealed_json(&store.snapshot(), projects, line);
+    }
     line.push(b'\n');
     Some(line)
 }

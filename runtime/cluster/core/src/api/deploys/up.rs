@@ -35,6 +35,10 @@ pub(super) async fn submit(submitter: &Submitter, state: &State, up: &Up) -> Res
         )));
     }
 
+    let mut up = up.clone();
+    submitter.admit_up(state, &mut up).await?;
+    let up = &up;
+
     if resources::await_free_subnets(&submitter.joined, state, up).await {
         return Ok(Attempt::Outdated);
     }
@@ -43,7 +47,12 @@ pub(super) async fn submit(submitter: &Submitter, state: &State, up: &Up) -> Res
     let mut checked = check(submitter, state, up, Pulls::new()).await?;
     if checked.up.is_possible() {
         let written = checked.written_services(state, up);
-        volumes::check(&submitter.joined, &needed_volumes(&written, &checked.up.forecast)).await?;
+        volumes::check(
+            &submitter.joined,
+            &submitter.request.project,
+            &needed_volumes(&written, &checked.up.forecast),
+        )
+        .await?;
 
         let pulls = needed_pulls(&written, up);
         if !submitter.request.is_dry_run && !pulls.is_empty() {
@@ -66,13 +75,18 @@ async fn check(submitter: &Submitter, state: &State, up: &Up, pulls: Pulls) -> R
     let resources = resources::resolve(joined, state, request, up).await?;
     let preview = submit::preview(state, request, up, &resources)?;
 
+    let mut up = up.clone();
+    let kept_images = submitter.admit_services([state, &preview], &resources, &mut up).await?;
+
     let images = order::agreed_images(state, request.ticket.as_ref(), &up.images);
     let pinned = images.iter().map(|(name, image)| (name.clone(), image.id.clone()));
     let image_resolver = ImageResolver::new(Arc::clone(joined), pinned.collect_map());
     let resolver = ServiceResolver::new(joined, preview, image_resolver, pulls, request.is_dry_run);
 
-    let mut up = up.clone();
-    let (services, critical) = tokio::join!(resolver.resolve_all(&mut up.services), critical_hosts(joined));
+    let (services, critical) = tokio::join!(
+        resolver.resolve_all(&mut up.services, kept_images),
+        critical_hosts(joined)
+    );
     let (services, details) = services?.into_iter().unzip();
     let resolved = ResolvedUp {
         up,

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use berth_cluster_model::deployers::check_adoption;
 use berth_wire::message;
 use berth_wire::message::Remedy;
 use tokio::task::JoinSet;
@@ -23,8 +24,9 @@ pub(super) struct NeededVolume {
     pub(super) is_external: bool,
 }
 
-/// Fails for the first volume whose host does not respond, or that is external and missing.
-pub(super) async fn check(joined: &JoinedHost, volumes: &[NeededVolume]) -> Result<(), ClusterError> {
+/// Fails for the first volume whose host does not respond, that is external and missing, or that another
+/// project's deployer has made.
+pub(super) async fn check(joined: &JoinedHost, project: &str, volumes: &[NeededVolume]) -> Result<(), ClusterError> {
     let names = BTreeSet::from_iter(volumes.iter().map(|volume| &volume.name));
     let mut lookups = BTreeMap::new();
     for batch in Vec::from_iter(names).chunks(MAX_CONCURRENT_LOOKUPS) {
@@ -32,7 +34,7 @@ pub(super) async fn check(joined: &JoinedHost, volumes: &[NeededVolume]) -> Resu
         for &name in batch {
             let router = Arc::clone(&joined.router);
             let name = name.clone();
-            calls.spawn(async move { (name.clone(), router.volume_exists(&name).await) });
+            calls.spawn(async move { (name.clone(), router.volume_labels(&name).await) });
         }
         lookups.extend(calls.join_all().await);
     }
@@ -45,10 +47,15 @@ pub(super) async fn check(joined: &JoinedHost, volumes: &[NeededVolume]) -> Resu
                 error,
                 Remedy::new("compose up -d").args(["--no-deps", "SERVICE"])
             )),
-            Ok(false) if volume.is_external => ClusterError::not_found(message!(
+            Ok(None) if volume.is_external => ClusterError::not_found(message!(
                 "the volume {name:?} is external and does not exist. Create it: {}",
                 Remedy::new("berth -H cluster volume create").arg(name)
             )),
+            Ok(Some(labels)) if !volume.is_external => match check_adoption(&format!("volume {name}"), labels, project)
+            {
+                Ok(()) => continue,
+                Err(error) => error.into(),
+            },
             Ok(_) => continue,
         };
         return Err(in_context(&format!("service {service}"), &error));

@@ -100,7 +100,7 @@ async fn add_details(cluster: &Weak<Cluster>, alert: &mut Alert) {
         return;
     };
     let shows_details = true;
-    let list = timeout(DETAILS_TIMEOUT, Box::pin(cluster.problem_list(shows_details))).await;
+    let list = timeout(DETAILS_TIMEOUT, Box::pin(cluster.problem_list(shows_details, None))).await;
 
     for problem in &list.unwrap_or_default().problems {
         let name = record_name(problem.kind, &problem.subject);

@@ -131,6 +131,7 @@ async fn load(cluster: &Weak<Cluster>) -> Option<Tracker> {
     let stored = Arc::clone(&cluster.upgrade()?.history.stored);
     let query = Query {
         is_sparse: false,
+        projects: None,
         span: Span {
             from: now() - RETENTION_SECONDS,
             until: i64::MAX,

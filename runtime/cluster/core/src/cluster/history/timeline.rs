@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use berth_futures::boxed;
 use berth_history::{DAY_SECONDS, Loss, LossCause, Query, RETENTION_SECONDS, Span};
+use berth_wire::grants::Projects;
 use berth_wire::history::{Entry, Gap, Timeline, TimelineQuery};
 use berth_wire::problems::SubjectKind;
 
@@ -14,6 +15,7 @@ use crate::cluster::Cluster;
 use crate::cluster::all_hosts::Question;
 use crate::identity::machine::now;
 use crate::transport::http::BufferedResponse;
+use crate::transport::http::url_encode;
 
 /// The route of one host's part of the timeline.
 const LOCAL_HISTORY_PATH: &str = "/berth/history/local";
@@ -30,11 +32,16 @@ const MERGE_TIMEOUT: Duration = Duration::from_secs(3);
 const MIN_HOST_PROBLEM_SECONDS: i64 = 10;
 
 impl Cluster {
-    /// What has happened on all hosts that respond.
-    pub async fn timeline(&self, query: TimelineQuery, shows_details: bool) -> Timeline {
+    /// What has happened on all hosts that respond. With `projects`, only to those.
+    pub async fn timeline(&self, query: TimelineQuery, shows_details: bool, projects: Option<&Projects>) -> Timeline {
         let _permit = self.history.merges.acquire().await;
+        let visible = projects.map(|projects| url_encode(&projects.to_string()));
         let question = Question {
-            target: format!("{LOCAL_HISTORY_PATH}?{}", query.to_query()),
+            target: format!(
+                "{LOCAL_HISTORY_PATH}?{}&projects={}",
+                query.to_query(),
+                visible.unwrap_or_default()
+            ),
             timeout: MERGE_TIMEOUT,
             concerns: &|_| true,
         };
@@ -44,7 +51,7 @@ impl Cluster {
             part.map(|part| merge(&mut timeline, part))
         };
         let others = boxed(self.ask_other_hosts(question, &mut receive));
-        let (own, missing_hosts) = tokio::join!(boxed(self.own_timeline(query)), others);
+        let (own, missing_hosts) = tokio::join!(boxed(self.own_timeline(query, projects.cloned())), others);
 
         timeline.missing_hosts = missing_hosts;
         merge(&mut timeline, own);
@@ -60,7 +67,7 @@ impl Cluster {
     }
 
     /// What this host remembers, with details.
-    pub(crate) async fn own_timeline(&self, wanted: TimelineQuery) -> Timeline {
+    pub(crate) async fn own_timeline(&self, wanted: TimelineQuery, projects: Option<Projects>) -> Timeline {
         // Another host's clock may be ahead. What a wrong clock has dated even later would always come last.
         let latest = now().saturating_add(DAY_SECONDS);
         let query = Query {
@@ -69,6 +76,7 @@ impl Cluster {
                 until: wanted.until.unwrap_or(latest).min(latest),
             },
             is_sparse: wanted.sparse,
+            projects,
             membership: self.host_id(),
             // The further one shows that there are more.
             limit: MAX_ENTRIES + 1,

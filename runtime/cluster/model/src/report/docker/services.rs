@@ -1,7 +1,9 @@
 //! Docker's service documents.
 
 use berth_wire::clock;
+use berth_wire::grants::Projects;
 use berth_wire::message::Message;
+use berth_wire::network::owner::project_of;
 use serde_json::{Value, json};
 
 use super::endpoint::service_endpoint;
@@ -56,11 +58,25 @@ pub fn list_services<'a>(
     filters: &Filters,
     with_status: bool,
 ) -> Result<impl Iterator<Item = Value> + use<'a>, CommandError> {
+    list_services_of(state, None, filters, with_status)
+}
+
+/// Like [`list_services`]. With `projects`, it has only theirs.
+///
+/// # Errors
+/// If a filter is unknown.
+pub fn list_services_of<'a>(
+    state: &'a State,
+    projects: Option<&Projects>,
+    filters: &Filters,
+    with_status: bool,
+) -> Result<impl Iterator<Item = Value> + use<'a>, CommandError> {
     check_names(filters, &["id", "name", "label", "mode", "runtime"])?;
     let tasks_by_service = with_status.then(|| state.services.tasks_by_service());
     let selected: Vec<_> = state
         .services
         .live()
+        .filter(|service| projects.is_none_or(|projects| projects.owns(project_of(&service.current.spec.labels))))
         .filter(|service| is_selected(filters, service))
         .collect();
 

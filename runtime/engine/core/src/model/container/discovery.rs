@@ -6,6 +6,8 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use berth_access::OwnPorts;
 use berth_plan::Network;
 use berth_wire::keys_labels::PROJECT_LABEL;
+use berth_wire::labels::OWNER_LABEL;
+use berth_wire::labels::proxies::is_proxy_tag;
 use berth_wire::maps::CollectMap as _;
 
 use super::{Container, Status};
@@ -115,6 +117,10 @@ impl Container {
         if self.run.health.is_some() {
             registration.set_has_health_check();
         }
+        if self.is_of_deployer() {
+            self.drop_unchecked_names(&mut registration.service_variables);
+            self.drop_unchecked_names(&mut registration.labels);
+        }
         self.add_self_registered(&mut registration, self_registered);
         if let Some(reason) = &self.run.maintenance
             && registration.is_found()
@@ -156,7 +162,11 @@ impl Container {
             registration.add_self_registered(port);
         }
         for (port, (_, description)) in &ports.described {
-            registration.describe(*port, description);
+            let mut description = description.clone();
+            description
+                .tags
+                .retain(|tag| !self.is_of_deployer() || !is_proxy_tag(tag));
+            registration.describe(*port, &description);
         }
         for port in &ports.taken_over {
             registration.set_taken_over(*port, true);
@@ -169,6 +179,21 @@ impl Container {
                 "a check is ignored: {invalid}; name a port that is not exposed, as in SERVICE_{port}_CHECK_HTTP"
             );
         }
+    }
+
+    fn is_of_deployer(&self) -> bool {
+        self.config.labels.contains_key(OWNER_LABEL)
+    }
+
+    /// Removes the names that an image gives to a deployer's container, if they could be another project's
+    /// `PROJECT_NAME`. The cluster has checked those of the request.
+    fn drop_unchecked_names(&self, settings: &mut BTreeMap<String, String>) {
+        let requested = self.keys.as_ref().map(|keys| keys.service_names(&self.name));
+        let requested = requested.unwrap_or_default();
+        settings.retain(|setting, name| {
+            let is_name = setting.starts_with(SERVICE_VARIABLE_PREFIX) && setting.to_uppercase().ends_with("_NAME");
+            !is_name || !name.contains('_') || requested.contains(name)
+        });
     }
 
     fn registered_labels(&self) -> BTreeMap<String, String> {

@@ -43,6 +43,8 @@ pub enum LayerStage {
 pub(super) struct LayerJob {
     stage: watch::Receiver<LayerStage>,
     task: JoinHandle<()>,
+    /// That of the pull which has started it.
+    repository: Arc<Repository>,
 }
 
 impl Drop for LayerJob {
@@ -53,6 +55,10 @@ impl Drop for LayerJob {
 }
 
 impl LayerJob {
+    pub(super) fn downloads_from(&self, repository: &Arc<Repository>) -> bool {
+        Arc::ptr_eq(&self.repository, repository)
+    }
+
     pub(super) fn watch_progress(&self) -> watch::Receiver<LayerStage> {
         self.stage.clone()
     }
@@ -111,7 +117,11 @@ impl LayerJobs {
             work.stage.send_replace(end);
         });
 
-        let job = Arc::new(LayerJob { stage: receiver, task });
+        let job = Arc::new(LayerJob {
+            stage: receiver,
+            task,
+            repository: Arc::clone(repository),
+        });
         running.insert(layer.diff_id.clone(), Arc::downgrade(&job));
         job
     }

@@ -5,8 +5,10 @@ use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use berth_wire::grants::Projects;
 use berth_wire::log_search::{FoundLines, LogSearch, Matches};
 use berth_wire::logs::{KeptEntry, KeptFilter};
+use berth_wire::network::owner::project_of;
 
 use super::EngineHandle;
 use crate::host::logs::{KeptLogs, search_log};
@@ -14,7 +16,8 @@ use crate::model::container::{Container, Status};
 use crate::model::error::Failure;
 
 impl EngineHandle {
-    /// `service_names` has the names of the cluster's services, by ID. The logs are read one after the other, so a
+    /// `service_names` has the names of the cluster's services, or of those in the searched projects, by ID.
+    /// The logs are read one after the other, so a
     /// search takes one core, and ends with the current log if its caller is gone.
     ///
     /// # Errors
@@ -24,11 +27,14 @@ impl EngineHandle {
         search: LogSearch,
         service_names: BTreeMap<String, String>,
     ) -> Result<FoundLines, Failure> {
+        let projects = Projects::from_parameter(&search.projects);
+        let is_hidden = |project: &str| projects.as_ref().is_some_and(|projects| !projects.contains(project));
         let mut matches = Matches::new(search);
         let mut searched_tasks = BTreeSet::new();
 
         for container in self.containers().list().await? {
-            if !may_have_lines(&container, matches.search()) {
+            let project = project_of(&container.config.labels).unwrap_or_default();
+            if is_hidden(project) || !may_have_lines(&container, matches.search()) {
                 continue;
             }
             let path: PathBuf = self.containers().paths(&container).log.into();
@@ -46,6 +52,9 @@ impl EngineHandle {
         let searched_tasks = Arc::new(searched_tasks);
         let services = self.kept_logs().services().borrow().clone();
         for id in services {
+            if projects.is_some() && !service_names.contains_key(&id) {
+                continue;
+            }
             let name = service_names.get(&id).unwrap_or(&id).clone();
             let (logs, searched_tasks) = (Arc::clone(&self.actions.shared.kept_logs), Arc::clone(&searched_tasks));
             let search = move || {

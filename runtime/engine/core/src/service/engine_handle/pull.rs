@@ -11,6 +11,7 @@ use berth_wire::oci::{Descriptor, Index};
 use futures_util::future::try_join_all;
 use tokio::sync::mpsc;
 
+use super::deployers::Target;
 use super::layer_jobs::{LayerJob, LayerStage};
 use super::{Images, send_progress};
 use crate::model::error::Failure;
@@ -87,13 +88,20 @@ impl Images<'_> {
         let name = Reference::parse(&request.reference).map_err(berth_images::ImageError::from)?;
         check_platform(&request.platform)?;
         let variant = parse_platform(&request.platform).unwrap_or_default().variant;
-        if self.is_builtin(&name).await? {
-            return self.recreate_builtin(&name, &events).await;
+        let source = name.source();
+        if self.is_builtin(&source).await? {
+            self.recreate_builtin(&source, &events).await?;
+            if name != source {
+                self.tag_image(&source.to_string(), &name.to_string(), None).await?;
+            }
+            return Ok(());
         }
+
         let cleared = self.0.actions.with_image_store(|images| images.drop_old_downloads());
         cleared.await?;
-        let registries = self.0.registries();
-        let repository = registries.repository(name.registry(), name.repository(), request.credentials);
+        let is_deployer = name.project().is_some();
+        let registries = self.0.registries_for(is_deployer, Target::Registry).await?;
+        let repository = registries.repository(source.registry(), source.repository(), request.credentials);
         let repository = Arc::new(repository);
         let names = if request.all_tags {
             let tags = repository.tags().await.map_err(|error| pull_error(&name, &error))?;
@@ -143,7 +151,7 @@ impl Images<'_> {
         };
 
         let started = PullEvent::Started {
-            repository: name.repository().to_owned(),
+            repository: name.source().repository().to_owned(),
             version: name.tag_or_digest().to_owned(),
         };
         if let Some(described) = described {
@@ -163,7 +171,7 @@ impl Images<'_> {
         let manifest = manifest_for_host(repository, name, variant, fetched.bytes.to_vec()).await?;
         let incoming = self.fetch_config_and_pin_layers(repository, name, manifest).await?;
 
-        let downloaded = self.pull_layers(repository, &incoming, events).await;
+        let downloaded = self.pull_layers(repository, name, &incoming, events).await;
         let tag = name.tag().is_some().then(|| name.clone());
         let is_new = match &tag {
             Some(tag) => !self.names_image(tag, incoming.id()).await,
@@ -273,6 +281,7 @@ impl Images<'_> {
     async fn pull_layers(
         self,
         repository: &Arc<Repository>,
+        name: &Reference,
         incoming: &IncomingImage,
         events: &EventSender,
     ) -> Result<(), Failure> {
@@ -285,6 +294,7 @@ impl Images<'_> {
         });
 
         let mut missing = Vec::new();
+        let mut reused = Vec::new();
         for (is_missing, layer) in checked.await? {
             let archive: Descriptor = layer.archive.clone().unwrap_or_default();
             if is_missing {
@@ -292,6 +302,7 @@ impl Images<'_> {
                 missing.push((layer, archive));
             } else {
                 send_progress(events, PullEvent::LayerExists(archive.digest)).await?;
+                reused.push(layer);
             }
         }
 
@@ -300,13 +311,21 @@ impl Images<'_> {
         let mut jobs: Vec<(String, Arc<LayerJob>)> = Vec::new();
         for (layer, archive) in &missing {
             let job = self.0.layers.get_or_start(&self.0.actions, repository, layer, archive);
+            if !job.downloads_from(repository) {
+                reused.push(layer.clone());
+            }
             jobs.push((archive.digest.clone(), job));
         }
 
         let followed = jobs
             .iter()
             .map(|(digest, job)| forward_layer_progress(digest, job, events));
-        try_join_all(followed).await.map(drop)
+        try_join_all(followed).await?;
+
+        match name.project() {
+            Some(project) => self.check_reused_layers(project, repository, reused).await,
+            None => Ok(()),
+        }
     }
 }
 
@@ -350,6 +369,7 @@ fn check_platform(platform: &str) -> Result<(), Failure> {
 
 /// Converts a registry error to Docker's wording, which clients match on.
 pub(super) fn pull_error(name: &Reference, error: &RegistryError) -> Failure {
+    let name = name.source();
     let kind = error.kind();
     let message = match kind {
         RegistryErrorKind::NotFound if error.to_string().starts_with("name unknown") => {

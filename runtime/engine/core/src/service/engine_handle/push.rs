@@ -7,11 +7,13 @@ use std::sync::Arc;
 use berth_images::{Image, LoadedImage, LoadedLayer, OutgoingImage, OutgoingLayer, PreparedSave, Reference};
 use berth_registry::{Credentials, RegistryErrorKind, Repository, UploadOutcome};
 use berth_wire::docker::SearchResult;
+use berth_wire::grants::Projects;
 use berth_wire::oci::Descriptor;
 use bytes::Bytes;
 use futures_util::stream::{self, StreamExt as _, TryStreamExt as _};
 use tokio::sync::mpsc;
 
+use super::deployers::Target;
 use super::{Images, send_progress};
 use crate::model::error::Failure;
 
@@ -61,9 +63,9 @@ impl Images<'_> {
     ///
     /// # Errors
     /// If the credentials are rejected or the registry is unreachable.
-    pub async fn login(self, credentials: Credentials) -> Result<Option<String>, Failure> {
-        let token = self.0.registries().login(credentials).await;
-        Ok(token?)
+    pub async fn login(self, credentials: Credentials, is_deployer: bool) -> Result<Option<String>, Failure> {
+        let registries = self.0.registries_for(is_deployer, Target::Registry).await?;
+        Ok(registries.login(credentials).await?)
     }
 
     /// Searches a registry's repositories. The term is prefixed with the registry unless that is Docker Hub.
@@ -180,14 +182,21 @@ impl Images<'_> {
     /// If the archive contains no image, or on I/O errors.
     pub async fn load_image(
         self,
+        projects: Option<Projects>,
         archive: impl Read + Send + 'static,
         on_layer: impl Fn(&str, u64) + Send + 'static,
     ) -> Result<Vec<LoadedImage>, Failure> {
+        let owners = projects.clone();
         let loaded = self.0.actions.with_images_low_priority(move |images| {
-            images.load(archive, |LoadedLayer { diff_id, size }| on_layer(diff_id, size))
+            images.load_for(owners.as_ref(), archive, |LoadedLayer { diff_id, size }| {
+                on_layer(diff_id, size)
+            })
         });
         let loaded = loaded.await?;
         for LoadedImage { image, .. } in &loaded {
+            if let Some(projects) = &projects {
+                self.note_delivery(projects, &image.id);
+            }
             self.0.unneeded_copies.renew(&image.id);
             self.emit("load", &image.id, &image.id);
         }

@@ -1,0 +1,93 @@
+//! Gives the images of a deployer's project their own names, as `berth.internal/shop/postgres:17` (ADR 58).
+
+use std::collections::BTreeSet;
+
+use berth_compose::stack::StackStatus;
+use berth_compose::{Project, PullPolicy};
+use berth_sdk::{Endpoint, EngineClient};
+use berth_wire::reference::Reference;
+
+use super::images::ImageWork;
+use super::state::{inspect_all, stack_status};
+use crate::args::ContainerCreationArgs;
+use crate::plumbing::exit::Failure;
+
+/// Returns the project as its caller may deploy it. Unless that is a deployer, it stays as it is.
+///
+/// An image that an admin has deployed keeps its name for as long as `args` ask for no other, so that the first deploy
+/// of a deployer restarts nothing.
+pub(super) async fn rename(
+    client: &EngineClient,
+    mut project: Project,
+    args: &ContainerCreationArgs,
+) -> Result<Project, Failure> {
+    if !matches!(client.endpoint(), Endpoint::Tcp { .. }) {
+        return Ok(project);
+    }
+    // The command itself reports a host that does not respond.
+    let status = stack_status(client, &project.name).await.unwrap_or_default();
+    if !status.has_own_images {
+        return Ok(project);
+    }
+
+    let kept = kept_names(client, &project, &status, args).await?;
+    for service in project.services.values_mut() {
+        if kept.contains(&service.image) {
+            (service.build, service.pull) = (None, PullPolicy::Never);
+            continue;
+        }
+        let tags = service.build.iter_mut().flat_map(|build| &mut build.tags);
+        for name in tags.chain([&mut service.image]) {
+            *name = own_name(&project.name, name)?;
+        }
+    }
+    Ok(project)
+}
+
+fn own_name(project: &str, name: &str) -> Result<String, Failure> {
+    let name = Reference::parse(name)?;
+    // The cluster decides whether the grant has that project too.
+    if name.project().is_some() {
+        return Ok(name.to_string());
+    }
+    Ok(name.in_project(project)?.to_string())
+}
+
+/// The names in the files under which the stack runs what the files mean.
+async fn kept_names(
+    client: &EngineClient,
+    project: &Project,
+    status: &StackStatus,
+    args: &ContainerCreationArgs,
+) -> Result<BTreeSet<String>, Failure> {
+    let is_deployed = |name: &String| {
+        status.deployed_images.contains_key(name) && Reference::parse(name).is_ok_and(|name| name.project().is_none())
+    };
+    let users = project.services.values().filter(|service| is_deployed(&service.image));
+    let (selected, names): (BTreeSet<String>, BTreeSet<String>) = users
+        .map(|service| (service.name.clone(), service.image.clone()))
+        .unzip();
+    if names.is_empty() {
+        return Ok(names);
+    }
+
+    let deployed = inspect_all(client, names.clone()).await?;
+    let own_names = names.iter().map(|name| own_name(&project.name, name));
+    let own = inspect_all(client, own_names.collect::<Result<_, _>>()?).await?;
+    let work_for = |args| ImageWork::for_stack(project, &selected, &deployed, args);
+    let without_flags = ContainerCreationArgs::default();
+    let (asked, needed) = (work_for(args)?, work_for(&without_flags)?);
+
+    let mut kept = BTreeSet::new();
+    for name in names {
+        let is_kept = if status.admins_images.contains(&name) {
+            // If its files have changed, the cluster says that this needs an admin.
+            !needed.builds(&name)
+        } else {
+            let later = own.get(&own_name(&project.name, &name)?);
+            !asked.provides(&name) && later.is_none_or(|later| status.deployed_images[&name].contains(&later.id))
+        };
+        kept.extend(is_kept.then_some(name));
+    }
+    Ok(kept)
+}
