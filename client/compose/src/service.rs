@@ -111,6 +111,12 @@ const UNSUPPORTED_KEYS: [(&str, &str); 11] = [
 ];
 
 impl Service {
+    /// Makes the service build, pull and run its image under another name.
+    pub fn rename_image(&mut self, name: String) {
+        self.config.image.clone_from(&name);
+        self.image = name;
+    }
+
     /// Parses a normalized service definition.
     pub(crate) fn read(name: &str, node: Node, context: &ServiceParseContext<'_>) -> Result<Self> {
         let location = node.location.clone();

@@ -92,8 +92,25 @@ impl Project {
     /// until `down`.
     ///
     /// # Errors
-    /// If its stack exists and cannot do what it needs, or another stack has its name.
+    /// If its stack exists and cannot do what it needs, another stack has its name, or a deployer needs plain
+    /// containers.
     pub fn kind(
+        &self,
+        status: &StackStatus,
+        existing: &ExistingResources,
+        plain_flag: Option<&str>,
+    ) -> Result<ProjectKind> {
+        match self.needed_kind(status, existing, plain_flag)? {
+            ProjectKind::Plain(reason) if status.has_own_images => Err(ComposeError::Usage(message!(
+                "project {}: a deployer runs only stacks, but {}. An admin can deploy it as plain containers",
+                self.name,
+                reason.unwrap_or_else(|| "it already has plain containers".into())
+            ))),
+            kind => Ok(kind),
+        }
+    }
+
+    fn needed_kind(
         &self,
         status: &StackStatus,
         existing: &ExistingResources,

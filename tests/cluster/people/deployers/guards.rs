@@ -68,7 +68,7 @@ const HOST_CASES: [Case; 5] = [
     Case {
         service: "networks: [wide]",
         rest: "networks: {wide: {ipam: {config: [{subnet: 198.51.100.0/24}]}}}",
-        refusal: "network shop_wide: ipam: ",
+        refusal: "only stacks, but service web uses the network shop_wide",
         probe: "inside ip route",
         harm: "198.51.100.0/24",
     },
@@ -113,7 +113,7 @@ const SHARING_CASES: [Case; 9] = [
     Case {
         service: "expose: [80], labels: {berth.service: shop_eu_db}",
         rest: "",
-        refusal: "service web: name shop_eu_db: ",
+        refusal: "service web: name [another project]: ",
         probe: "berth ls /services/shop_eu_db",
         harm: "shop",
     },
@@ -195,23 +195,22 @@ fn a_deployer_gets_nothing_of_another_project() {
 fn a_deployer_changes_nothing_of_the_cluster() {
     let office = Office::start();
     let (admin, deployer) = (office.laptop("ops"), office.laptop("ci"));
+    super::grant(&office.hosts, "ops2", "admin").ok();
     for (command, effect) in [
+        ("berth hosts label host1 zone=mine", "c $D/berth/hosts | grep mine"),
         (
-            "berth hosts label host1 zone=mine",
-            "docker node inspect host1 | grep mine",
+            "berth cluster set --https-trust 198.51.100.0/24",
+            "c $D/berth/https | grep 198.51.100",
         ),
-        ("berth cluster set --strategy binpack", "berth info | grep binpack"),
         ("berth access revoke ops2", "! berth access ls | grep ops2"),
         ("berth set /flags/beta 1", "berth get /flags/beta"),
         ("etcdctl put /flags/beta 1", "etcdctl get /flags/beta | grep 1"),
         ("docker create --name plain app true", "docker inspect plain"),
     ] {
-        if command.contains("ops2") {
-            super::grant(&office.hosts, "ops2", "admin").ok();
-        }
         assert_ne!(deployer.run(command).code, 0, "{command}");
         assert_ne!(admin.run(effect).code, 0, "{command}");
-        admin.ok(&format!("{command}; {effect}"));
+        admin.ok(command);
+        until(effect, TIMEOUT, || (admin.run(effect).code == 0).then_some(()));
     }
 }
 

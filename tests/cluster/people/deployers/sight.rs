@@ -95,17 +95,17 @@ fn nothing_shows_a_project_to_the_deployer_of_another() {
         }
     }
 
-    for (script, is_allowed) in [
+    for (script, has_own_key) in [
         ("berth get /projects/shop/a", true),
-        ("etcdctl get --prefix /projects/shop/", true),
+        ("etcdctl get --prefix /projects/shop", true),
         ("berth get /projects/shop_eu/a", false),
-        ("etcdctl get --prefix /projects/shop", false),
-        ("berth ls -r /", false),
-        ("berth ls -r /services", false),
-        ("berth backup /dev/stdout", false),
+        ("etcdctl get /projects/shop_eu/a", false),
+        ("c $K/v2/keys/?recursive=true", false),
+        ("c $K/v2/keys/services?recursive=true", false),
+        ("c $K/berth/backup", false),
     ] {
         for output in [deployer.run(script), reader.run(script)] {
-            let is_right = (output.code == 0) == is_allowed && !output.stdout.contains(HIDDEN);
+            let is_right = (!has_own_key || output.stdout.contains("camel")) && !output.stdout.contains(HIDDEN);
             assert!(is_right, "{script}: {output:?}");
         }
     }

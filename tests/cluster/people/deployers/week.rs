@@ -12,7 +12,7 @@ services:
   web:
     <<: *app
     command: "sh -c 'echo serving; httpd -f -h /www'"
-    ports: ["${PORT:-8080}:80"]
+    ports: ["${PORTS:-8080:80}"]
     secrets: [password]
     volumes: ["./settings:/settings:ro"]
     depends_on: {migrate: {condition: service_completed_successfully}}
@@ -73,7 +73,7 @@ fn a_deployer_does_a_teams_week() {
     let _tunnel = ci.follow("exec \"$PROGRAM\" ambassador shop_web --listen 127.0.0.1:9000", "9000");
     expect_that(|| ci.run("curl -sm 2 127.0.0.1:9000").stdout, |page| page == "one");
 
-    let preview = "PORT=0 berth compose -p pr-7";
+    let preview = "PORTS=80 berth compose -p pr-7";
     assert_prints(&ci.within(&shop, &format!("{preview} up -d")), 0, &["pr-7_web Running"]);
     ci.within(&shop, &format!("{preview} down -v --rmi local")).ok();
     let all = admin.ok("docker service ls; docker volume ls; docker network ls; docker secret ls; docker images");

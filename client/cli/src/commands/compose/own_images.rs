@@ -36,10 +36,10 @@ pub(super) async fn rename(
             (service.build, service.pull) = (None, PullPolicy::Never);
             continue;
         }
-        let tags = service.build.iter_mut().flat_map(|build| &mut build.tags);
-        for name in tags.chain([&mut service.image]) {
-            *name = own_name(&project.name, name)?;
+        for tag in service.build.iter_mut().flat_map(|build| &mut build.tags) {
+            *tag = own_name(&project.name, tag)?;
         }
+        service.rename_image(own_name(&project.name, &service.image)?);
     }
     Ok(project)
 }
