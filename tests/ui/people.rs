@@ -32,7 +32,7 @@ fn a_grant_opens_keys_and_logs_at_a_member_and_a_gateway() {
     let put = json!({"key": base64("/note"), "value": base64("old")});
     hosts.lan.on_host(0, || V3JsonClient::new(KEYS_PORT).ok("kv/put", &put));
 
-    let homes = ["admin", "read-only"].map(|role| (role, import_grant(&hosts, role)));
+    let homes = ["admin", "read-only"].map(|role| (role, import_grant(&hosts, role, &[])));
     for (role, home) in homes {
         hosts.lan.run_in_bridge_netns(|| {
             let browser = Browser::start(&home);
@@ -59,6 +59,26 @@ fn a_grant_opens_keys_and_logs_at_a_member_and_a_gateway() {
             browser.wait("!document.body.textContent.includes('store does not respond')");
         });
     }
+}
+
+#[test]
+fn a_deployers_page_has_its_keys_and_reports_no_outage() {
+    need_root();
+    let hosts = Hosts::start(&berth(), 1);
+    hosts.join_all_with_network("off");
+    hosts.run_berth(0, &["set", "/projects/shop/motd", "hello"]).ok();
+    let home = import_grant(&hosts, "deployer", &["--project", "shop"]);
+
+    hosts.lan.run_in_bridge_netns(|| {
+        let browser = Browser::start(&home);
+        browser.open(&format!("https://{}:3379/ui", hosts.lan.address(0)));
+        browser.wait_text("#user:disabled", "deployer");
+        browser.navigate_to("keys/projects/shop");
+        browser.wait_text("main", "motd");
+        browser.navigate_to("hosts");
+        browser.wait_text("main", "host0");
+        browser.wait_gone("#banner.is-bad");
+    });
 }
 
 fn admin_saves_a_key(browser: &Browser, hosts: &Hosts, host: u8) {
@@ -91,7 +111,7 @@ fn reader_is_offered_no_change(browser: &Browser) {
 }
 
 /// Creates a grant, and a home directory in which Chromium uses it without asking.
-fn import_grant(hosts: &Hosts, role: &str) -> Scratch {
+fn import_grant(hosts: &Hosts, role: &str, flags: &[&str]) -> Scratch {
     let home = Scratch::new();
     let dir = home.join("grant");
     let args = [
@@ -105,7 +125,7 @@ fn import_grant(hosts: &Hosts, role: &str) -> Scratch {
         "--dir",
         dir.to_str().unwrap(),
     ];
-    let granted: Value = serde_json::from_str(hosts.run_berth(0, &args).ok()).unwrap();
+    let granted: Value = serde_json::from_str(hosts.run_berth(0, &[&args, flags].concat()).ok()).unwrap();
     let selection = json!({"*,*": {"setting": {"filters": [{}]}}});
     let preferences = json!({"profile": {"content_settings": {"exceptions": {"auto_select_certificate": selection}}}});
     let script = "mkdir -p .pki/nssdb profile/Default; echo \"$1\" >profile/Default/Preferences

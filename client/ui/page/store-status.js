@@ -2,6 +2,7 @@
 // The failed checks stand in for the list of problems where the page gets none, as from a store without an engine.
 
 import { call, poll } from './api.js';
+import { PROJECTS } from './grant.js';
 
 /**
  * @typedef {import('./problems.js').Problem} Problem
@@ -23,6 +24,8 @@ const FAILURES = {
 
 /** @returns {Promise<Map<string, number>>} The samples by name and labels. */
 async function readMetrics() {
+  // They describe all projects, so a grant for some has none.
+  if (PROJECTS.length) return new Map();
   const text = await (await poll('../metrics')).text();
   return new Map([...text.matchAll(/^([^#\n].*) (\S+)$/gm)].map(([, name, value]) => [name, Number(value)]));
 }

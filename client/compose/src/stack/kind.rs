@@ -106,7 +106,7 @@ impl Project {
                 self.name,
                 reason.unwrap_or_else(|| "it already has plain containers".into())
             ))),
-            kind => Ok(kind),
+            kind @ (ProjectKind::Plain(_) | ProjectKind::BecomingStack | ProjectKind::Stack) => Ok(kind),
         }
     }
 

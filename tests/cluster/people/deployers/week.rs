@@ -92,6 +92,28 @@ fn a_deployer_does_a_teams_week() {
 }
 
 #[test]
+fn taking_turns_with_an_admin_never_brings_back_an_older_image() {
+    let office = Office::start();
+    let (admin, ci) = (office.laptop("ops"), office.laptop("ci"));
+    let file =
+        "services: {web: {image: mine, command: sleep 10000, stop_signal: SIGKILL, deploy: {<<: *quick, replicas: 1}}}";
+    let shop = office.project("shop", file);
+
+    for (version, builder, tag, other, code) in [
+        ("one", &admin, "mine", &ci, 0),
+        ("two", &ci, "berth.internal/shop/mine", &admin, 1),
+        ("three", &admin, "mine", &ci, 0),
+    ] {
+        shop.write("app/version", version);
+        builder
+            .within(&shop, &format!("berth build -t {tag} app; berth compose up -d"))
+            .ok();
+        other.compose(&shop, "up -d", code, &[]);
+        ci.compose(&shop, "exec web cat /www/index.html", 0, &[version]);
+    }
+}
+
+#[test]
 fn the_guides_job_deploys_while_the_granting_host_is_off() {
     let mut office = Office::start();
     let shop = office.project("shop", "services: {web: *app}");

@@ -3,12 +3,15 @@
 use std::collections::BTreeSet;
 
 use berth_compose::stack::StackStatus;
-use berth_compose::{Project, PullPolicy};
+use berth_compose::{ComposeError, Project, PullPolicy, remedies};
 use berth_sdk::{Endpoint, EngineClient};
+use berth_wire::clock::parse_rfc3339;
+use berth_wire::docker::ImageInspect;
+use berth_wire::message;
 use berth_wire::reference::Reference;
 
 use super::images::ImageWork;
-use super::state::{inspect_all, stack_status};
+use super::state::{ProjectState, inspect_all, stack_status};
 use crate::args::ContainerCreationArgs;
 use crate::plumbing::exit::Failure;
 
@@ -42,6 +45,42 @@ pub(super) async fn rename(
         service.rename_image(own_name(&project.name, &service.image)?);
     }
     Ok(project)
+}
+
+/// Refuses an admin's `up` that would replace a deployer's image by an older one with the same name in the files.
+/// Keeping the deployer's would be no better, since the admin may give it privileges.
+pub(super) async fn refuse_older(
+    client: &EngineClient,
+    project: &Project,
+    state: &ProjectState,
+    selected: &BTreeSet<String>,
+    args: &ContainerCreationArgs,
+) -> Result<(), Failure> {
+    // What has a build is compared with its files.
+    let services = project.services.values();
+    for service in services.filter(|service| selected.contains(&service.name) && service.build.is_none()) {
+        let name = &service.image;
+        let own = own_name(&project.name, name).ok().filter(|own| own != name);
+        let running = own.and_then(|own| state.stack.deployed_images.get(&own));
+        let Some((running, image)) = running.zip(state.images.get(name)) else {
+            continue;
+        };
+
+        let running = inspect_all(client, running.clone()).await?;
+        let is_renewed = ImageWork::for_stack(project, selected, &state.images, args)?.provides(name);
+        if !is_renewed && running.values().any(|running| is_newer(running, image)) {
+            return Err(Failure::from(ComposeError::Usage(message!(
+                "service {}: a deployer has deployed a newer {name} than yours. Build or pull it first, as with: {}",
+                service.name,
+                remedies::up().args(["--pull", "always"])
+            ))));
+        }
+    }
+    Ok(())
+}
+
+fn is_newer(image: &ImageInspect, other: &ImageInspect) -> bool {
+    parse_rfc3339(&image.created) > parse_rfc3339(&other.created)
 }
 
 fn own_name(project: &str, name: &str) -> Result<String, Failure> {
@@ -84,8 +123,9 @@ async fn kept_names(
             // If its files have changed, the cluster says that this needs an admin.
             !needed.builds(&name)
         } else {
-            let later = own.get(&own_name(&project.name, &name)?);
-            !asked.provides(&name) && later.is_none_or(|later| status.deployed_images[&name].contains(&later.id))
+            let own = own.get(&own_name(&project.name, &name)?);
+            let has_newer = own.is_some_and(|own| deployed.get(&name).is_none_or(|deployed| is_newer(own, deployed)));
+            !asked.provides(&name) && !has_newer
         };
         kept.extend(is_kept.then_some(name));
     }

@@ -20,7 +20,7 @@ use super::predecessors::{Predecessors, Recreations};
 use super::protection::LoneHostWarning;
 use super::state::ProjectState;
 use super::writers::WriterCheck;
-use super::{binds, conversion, plain_forecast, print_warnings, readiness, stack, summary};
+use super::{binds, conversion, own_images, plain_forecast, print_warnings, readiness, stack, summary};
 use crate::args::{ContainerCreationArgs, CreateArgs, ScaleArgs, UpArgs};
 use crate::plumbing::clock::now_unix_seconds;
 use crate::plumbing::exit::{self, Failure, Outcome};
@@ -223,6 +223,7 @@ async fn up_stack(request: &stack::Request<'_>, state: ProjectState, kind: &Proj
     };
 
     let selected = project.with_dependencies(&options.services, options.no_deps)?;
+    own_images::refuse_older(client, project, &state, &selected, &args.making).await?;
     let may_stop = |name: &str| selected.contains(name) || (options.remove_orphans && !project.defines(name));
     let affected: Vec<_> = state
         .stack

@@ -130,7 +130,7 @@ impl Deployer<'_> {
         Ok(())
     }
 
-    fn check_networks(&self, wanted: &Candidate, kept: Option<&Candidate>) -> Result<(), Refusal> {
+    pub(super) fn check_networks(&self, wanted: &Candidate, kept: Option<&Candidate>) -> Result<(), Refusal> {
         let overlay_of = |reference: &str| self.state.network.find_overlay(reference);
         let id_of = |reference: &'_ str| match overlay_of(reference) {
             Some(overlay) => overlay.id.clone(),
@@ -187,6 +187,9 @@ impl Deployer<'_> {
 
         Rule::VolumeTemplate.require(self.is_plain_template(&volume.name), &key)?;
         let is_meant = |existing: &&VolumeResource| may_be_same_volume(&volume.name, &existing.name);
+        if !self.volumes.iter().any(|existing| is_meant(&existing)) {
+            self.check_new_name(&volume.name, &key)?;
+        }
         for existing in self.volumes.iter().filter(is_meant) {
             let project = existing.labels.as_ref().and_then(project_of);
             Rule::NotOwned.require(self.scope.projects.owns(project), &key)?;
@@ -199,6 +202,21 @@ impl Deployer<'_> {
                 && spec.volumes().any(|other| may_be_same_volume(&volume.name, &other))
         });
         Rule::NotOwned.require(!is_queued_for_other, &key)
+    }
+
+    /// Checks that another project would not give this name to an object of its own, and then find it taken. `shop_eu_db`
+    /// is for `shop_eu` if that project exists, and else free for `shop`.
+    pub(super) fn check_new_name(&self, name: &str, key: &str) -> Result<(), Refusal> {
+        let is_prefixed = name.starts_with(&format!("{}_", self.project));
+        let is_claimant = |other: &str| {
+            !self.scope.projects.contains(other)
+                && (!is_prefixed || other.len() > self.project.len())
+                && may_be_same_volume(name, &format!("{other}_{{{{}}}}"))
+        };
+
+        let mut services = self.state.services.live();
+        let is_others = services.any(|service| project_of_service(service).is_some_and(is_claimant));
+        Rule::OtherName.require(!is_others, key)
     }
 
     fn is_plain_template(&self, name: &str) -> bool {

@@ -136,10 +136,14 @@ impl Deployer<'_> {
             task: &parsed.task,
         };
         self.check_service(wanted, stored)?;
+        if stored.is_none() {
+            self.check_new_name(&parsed.name, "its name")?;
+        }
 
         let images = self.find_image(&parsed.image, stored)?;
         let mounted_ids = self.check_mounted_images(&parsed.task, revision)?;
-        if !has_same_tasks {
+        // Under one of the project's own names, the same spec may mean a new image.
+        if !has_same_tasks || images.is_none() {
             spec = self.with_owner(spec, parsed, stored)?;
         }
         Ok(Admitted {

@@ -52,6 +52,13 @@ impl Deployer<'_> {
         let candidate = Candidate::of_request(request.clone(), ids);
         self.check_container(&candidate, kept.as_ref())?;
 
+        // On a network that an admin has shared, other projects resolve its name.
+        let is_within_project = self.check_networks(&candidate, None).is_ok();
+        Rule::OtherName.require(
+            is_within_project || is_generated || name.is_empty(),
+            &format!("--name {name}"),
+        )?;
+
         // An engine would create a missing volume without recording whose it is.
         for volume in &candidate.volumes {
             let is_kept = kept.as_ref().is_some_and(|kept| kept.has_volume(volume));

@@ -11,7 +11,7 @@ use berth_wire::hooks::Hooks;
 use super::refusal::{Refusal, Rule};
 
 /// Containers have these by default, so adding one only undoes a `cap_drop`.
-const BASELINE_CAPABILITIES: [&str; 13] = [
+const DEFAULT_CAPABILITIES: [&str; 14] = [
     "AUDIT_WRITE",
     "CHOWN",
     "DAC_OVERRIDE",
@@ -20,6 +20,7 @@ const BASELINE_CAPABILITIES: [&str; 13] = [
     "KILL",
     "MKNOD",
     "NET_BIND_SERVICE",
+    "NET_RAW",
     "SETFCAP",
     "SETGID",
     "SETPCAP",
@@ -223,7 +224,7 @@ fn check_each<'a>(
 fn check_capabilities(added: Option<&Words>) -> Result<(), Refusal> {
     check_each("cap_add", added.into_iter().flat_map(|words| &words.0), |name| {
         let name = name.to_ascii_uppercase();
-        BASELINE_CAPABILITIES.contains(&name.strip_prefix("CAP_").unwrap_or(&name))
+        DEFAULT_CAPABILITIES.contains(&name.strip_prefix("CAP_").unwrap_or(&name))
     })
 }
 

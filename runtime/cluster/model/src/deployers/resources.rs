@@ -87,6 +87,9 @@ impl Deployer<'_> {
         } = network;
 
         Rule::OtherName.require(name != berth_wire::grants::BUILD_NETWORK, "name")?;
+        if self.state.network.find_overlay(name).is_none() {
+            self.check_new_name(name, "name")?;
+        }
         let is_plain = !*ingress && !*config_only && config_from.as_ref().is_none_or(|from| from.network.is_empty());
         Rule::HostRoutes.require(driver == "overlay" && is_plain, "driver")?;
         Rule::HostRoutes.require(options.is_empty(), "driver_opts")?;
@@ -140,6 +143,9 @@ impl Deployer<'_> {
         labels: &std::collections::BTreeMap<String, String>,
     ) -> Result<(), Refusal> {
         self.check_labels(labels, None)?;
+        if self.state.services.find_secret(kind, name).is_err() {
+            self.check_new_name(name, "name")?;
+        }
 
         // Another project's route finds its certificate and passwords by name, and tries two.
         let file = Secret {

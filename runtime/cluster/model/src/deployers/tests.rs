@@ -145,6 +145,8 @@ fn a_spec_uses_only_what_its_projects_own() {
         ["C.Mounts", mounting("shop_{{.Node.Hostname}}"), "volumes shop_{{.Node.Hostname}}"],
         ["C.Mounts", mounting("shop_eu_data"), "volumes shop_eu_data"],
         ["C.Mounts", mounting("shop_eu_planned"), "volumes shop_eu_planned"],
+        ["C.Mounts", mounting("shop_eu_later"), "volumes shop_eu_later"],
+        ["C.Mounts", mounting("shop_eu_l{{.Task.Slot}}"), "volumes shop_eu_l{{.Task.Slot}}"],
         ["C.Mounts", mounting("shop_old"), "volumes shop_old"],
         ["C.Secrets", [{ "SecretID": "id-key", "SecretName": "key", "File": file }], "secrets key"],
         ["TaskTemplate.Networks", [{ "Target": "shop_eu_default" }], "networks shop_eu_default"],
@@ -211,16 +213,44 @@ fn a_service_with_privileges_stays_the_admins_with_its_volumes() {
 }
 
 #[test]
-fn the_owner_is_recorded_only_when_the_tasks_change_anyway() {
-    let mut state = state();
-    deploy(&mut state, &spec_of("shop", "web"));
-    let owner = |spec| {
-        let admitted = admit(&state, "web", spec).unwrap();
-        admitted.spec["TaskTemplate"]["ContainerSpec"]["Labels"][OWNER_LABEL].clone()
-    };
+fn the_owner_is_recorded_once_the_tasks_or_their_image_can_change() {
+    for (image, variables, expected) in [
+        ("app", json!([]), Value::Null),
+        ("app", json!(["VERSION=2"]), json!("shop")),
+        ("berth.internal/shop/app:1", json!([]), json!("shop")),
+    ] {
+        let (mut state, spec) = (state(), web_with("C.Image", &json!(image)));
+        deploy(&mut state, &spec);
 
-    assert_eq!(owner(spec_of("shop", "web")), Value::Null);
-    assert_eq!(owner(web_with("C.Env", &json!(["VERSION=2"]))), "shop");
+        let admitted = admit(&state, "web", changed(spec, "C.Env", &variables)).unwrap();
+        let labels = &admitted.spec["TaskTemplate"]["ContainerSpec"]["Labels"];
+        assert_eq!(labels[OWNER_LABEL], expected, "{image} {variables}");
+    }
+}
+
+#[test]
+fn a_new_name_is_for_the_project_that_it_begins_with() {
+    let mut state = state();
+    deploy(&mut state, &spec_of("shop_eu", "db"));
+    for (project, name, is_free) in [
+        ("shop", "shop_default", true),
+        ("shop", "uploads", true),
+        ("shop", "shop_eu_default", false),
+        ("blog", "shop_eu_default", false),
+        ("shop_eu_west", "shop_eu_west_default", true),
+    ] {
+        let deployer = Deployer {
+            state: &state,
+            scope: &scope(),
+            project,
+            volumes: &[],
+        };
+        assert_eq!(
+            deployer.check_new_name(name, "name").is_ok(),
+            is_free,
+            "{project} {name}"
+        );
+    }
 }
 
 #[test]

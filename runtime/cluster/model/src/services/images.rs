@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use berth_wire::labels::{COMPOSE_BUILD_LABEL, COMPOSE_BUILT_FOR_LABEL, COMPOSE_PROJECT_LABEL, COMPOSE_SERVICE_LABEL};
 use berth_wire::project_images::{ImageUse, RemovalRequest};
+use berth_wire::reference::Reference;
 
 use super::commands::image_ids;
 use crate::schema::State;
@@ -84,7 +85,8 @@ pub fn built_for(project: &str, image: &ClusterImage) -> Option<ImageUse> {
 }
 
 fn has_default_name(project: &str, image_use: &ImageUse) -> bool {
-    let rest = image_use.name.strip_prefix(project);
+    let name = Reference::parse(&image_use.name).map(|name| name.source().familiar_string());
+    let rest = name.as_deref().unwrap_or_default().strip_prefix(project);
     let service = rest.and_then(|rest| rest.strip_prefix(['-', '_'])?.strip_suffix(":latest"));
     service.is_some() && service == image_use.service.as_deref()
 }

@@ -29,7 +29,7 @@ fn admins_fields() -> Value {
     json!([
         ["MacAddress", "02:00:00:00:00:01"], ["Binds", ["/:/host"]], ["LogConfig", { "Type": "syslog" }],
         ["NetworkMode", "host"], ["NetworkMode", "container:db"], ["VolumeDriver", "nfs"], ["VolumesFrom", ["db"]],
-        ["Annotations", { "a": "b" }], ["CapAdd", ["ALL"]], ["CapAdd", ["NET_RAW"]], ["CgroupnsMode", "host"],
+        ["Annotations", { "a": "b" }], ["CapAdd", ["ALL"]], ["CapAdd", ["NET_ADMIN"]], ["CgroupnsMode", "host"],
         ["IpcMode", "host"], ["Cgroup", "container:db"], ["Links", ["db:db"]], ["OomScoreAdj", -1], ["PidMode", "host"],
         ["Privileged", true], ["SecurityOpt", ["seccomp=unconfined"]], ["SecurityOpt", ["apparmor:unconfined"]],
         ["StorageOpt", { "size": "1g" }], ["Tmpfs", { "/tmp": "rbind" }], ["UTSMode", "host"], ["UsernsMode", "host"],
