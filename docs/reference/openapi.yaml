@@ -2061,7 +2061,7 @@ paths:
       responses:
         default: {description: Unspecified.}
 
-  /berth/access/open-keys:
+  /berth/access/exposure:
     get:
       operationId: getOpenKeys
       tags: [engine]

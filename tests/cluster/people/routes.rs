@@ -50,7 +50,7 @@ const DENIED: &str = "
     /berth/order/numbers/*
     /berth/unreadable /berth/unreadable/document
     /berth/listeners/* /berth/listeners/*/local
-    /berth/alerts /berth/alerts/outage /berth/access/open-keys";
+    /berth/alerts /berth/alerts/outage /berth/access/exposure";
 
 /// The paths of both lists that a deployer may call with some method. Every other is denied.
 const DEPLOYERS: &str = "
@@ -231,6 +231,8 @@ pub(super) fn walk_as_stranger(deployer: &Laptop<'_>, objects: &[&str], hidden: 
         for ((path, target), response) in requests.iter().zip(responses) {
             let is_listed = DEPLOYERS.split_whitespace().any(|known| known == *path);
             let statuses: &[&str] = match (is_listed, path.contains('*')) {
+                // It is decoded before it is checked, and so may mean a listed path.
+                _ if DISGUISED.split_whitespace().any(|known| known == *path) => &["403", "404"],
                 (false, _) => &["403"],
                 (true, true) => &["403", "404"],
                 (true, false) => &["200", "400", "403", "404", "500"],

@@ -4,14 +4,16 @@ use std::collections::BTreeSet;
 
 use berth_compose::stack::StackStatus;
 use berth_compose::{ComposeError, Project, PullPolicy, remedies};
-use berth_sdk::{Endpoint, EngineClient};
+use berth_sdk::{Endpoint, EngineClient, SdkError};
 use berth_wire::clock::parse_rfc3339;
 use berth_wire::docker::ImageInspect;
 use berth_wire::message;
+use berth_wire::reasons::Reason;
 use berth_wire::reference::Reference;
+use serde::Deserialize as _;
 
 use super::images::ImageWork;
-use super::state::{ProjectState, inspect_all, stack_status};
+use super::state::{ProjectState, inspect_all, stack_document};
 use crate::args::ContainerCreationArgs;
 use crate::plumbing::exit::Failure;
 
@@ -27,8 +29,13 @@ pub(super) async fn rename(
     if !matches!(client.endpoint(), Endpoint::Tcp { .. }) {
         return Ok(project);
     }
-    // The command itself reports a host that does not respond.
-    let status = stack_status(client, &project.name).await.unwrap_or_default();
+    // Unless the grant lacks the project, the command itself reports the error.
+    let status = match stack_document(client, &project.name).await {
+        Err(SdkError::Engine { status, message }) if message.reason() == Some(&Reason::RoleTooLow) => {
+            return Err(SdkError::Engine { status, message }.into());
+        }
+        document => StackStatus::deserialize(document.unwrap_or_default()).unwrap_or_default(),
+    };
     if !status.has_own_images {
         return Ok(project);
     }

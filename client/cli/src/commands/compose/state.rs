@@ -201,7 +201,7 @@ pub(super) async fn confirmed_stack_status(client: &EngineClient, name: &str) ->
     crate::commands::documents::get(client, &path).await
 }
 
-async fn stack_document(client: &EngineClient, name: &str) -> Result<Value, SdkError> {
+pub(super) async fn stack_document(client: &EngineClient, name: &str) -> Result<Value, SdkError> {
     client
         .get_value(&format!("/berth/stacks/{}", percent_encode(name)))
         .await

@@ -38,7 +38,6 @@ const REVOKE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A grant names this many further hosts. Its holder tries each in turn, so more would only delay an error.
 const MAX_OTHER_ADDRESSES: usize = 4;
-const OPEN_KEYS_PATH: &str = "/berth/access/open-keys";
 const OPEN_KEYS: &str = "serves keys without any grant or password: restrict its --listen-client to loopback";
 const UNCONFIRMED_REVOCATION: &str = "has not confirmed the revocation, and may accept the grant for up to 30 s";
 
@@ -52,7 +51,7 @@ pub(super) fn routes() -> Router<Arc<Cluster>> {
     Router::new()
         .route("/berth/grants", get(list).post(add))
         .route("/berth/grants/{name}", delete(revoke))
-        .route(OPEN_KEYS_PATH, get(local_open_keys))
+        .route("/berth/access/exposure", get(local_open_keys))
         .route("/berth/certificates/{fingerprint}/warnings", get(local_warnings))
 }
 
@@ -118,7 +117,7 @@ fn other_addresses(state: &berth_cluster_model::State, own: &HostId) -> Vec<Stri
 
 /// A deployer's containers would reach such a port, and be the store's root there.
 async fn refuse_open_keys(joined: &JoinedHost) -> Result<(), ClusterError> {
-    let mut hosts = collect_warnings(joined, OPEN_KEYS_PATH, REVOKE_TIMEOUT, "no response").await;
+    let mut hosts = collect_warnings(joined, "/berth/access/exposure", REVOKE_TIMEOUT, "no response").await;
     hosts.retain(|warning| warning.ends_with(OPEN_KEYS));
     match hosts.first() {
         Some(host) => Err(ClusterError::conflict(format!(

@@ -239,10 +239,10 @@ impl Deployer<'_> {
     /// Records the project on the tasks, and on the volumes that they may create.
     fn with_owner(&self, mut spec: Value, parsed: &ParsedSpec, stored: Option<&Service>) -> Result<Value, Refusal> {
         // A spec whose keys have another case would not get the labels.
-        let container = spec.pointer_mut("/TaskTemplate/ContainerSpec");
-        let container = container.filter(|container| container["Labels"].is_object());
-        let container = container.ok_or_else(|| Rule::ReservedLabel.broken_by("labels"))?;
-        container["Labels"][OWNER_LABEL] = json!(self.project);
+        let labels = spec.pointer_mut("/TaskTemplate/ContainerSpec/Labels");
+        let labels = labels.and_then(Value::as_object_mut);
+        let labels = labels.ok_or_else(|| Rule::ReservedLabel.broken_by("labels"))?;
+        labels.insert(OWNER_LABEL.to_owned(), json!(self.project));
 
         let had = stored.map_or(&[][..], |stored| &stored.container().mounts);
         let mut mounts = parsed.spec.task_template.container_spec.mounts.clone();
@@ -262,7 +262,8 @@ impl Deployer<'_> {
             }
         }
         if is_changed {
-            container["Mounts"] = json!(mounts);
+            let sent = spec.pointer_mut("/TaskTemplate/ContainerSpec/Mounts");
+            *sent.ok_or_else(|| Rule::ReservedLabel.broken_by("volumes"))? = json!(mounts);
         }
         Ok(spec)
     }

@@ -8,6 +8,7 @@ use berth_wire::grants::Projects;
 use berth_wire::labels::{COMPOSE_PROJECT_LABEL, OWNER_LABEL, STACK_LABEL};
 use berth_wire::network::owner::project_of;
 use berth_wire::problems::{Problem, ProblemKind, ProblemList, Subject};
+use serde::Deserialize;
 use serde_json::Value;
 
 use super::project_of_service;
@@ -19,6 +20,13 @@ use crate::services::parse::Options;
 const CONCEALED: &str = "[another project]";
 /// The fields that repeat the caller's own specs, where any text must stay as it is.
 const VERBATIM_FIELDS: [&str; 3] = ["spec", "labels", "binds"];
+
+/// The labels of a stored create request.
+#[derive(Deserialize)]
+struct Labelled<'a> {
+    #[serde(borrow, rename = "Labels")]
+    labels: BTreeMap<&'a str, &'a str>,
+}
 
 fn services_of<'a>(state: &'a State, projects: &Projects) -> impl Iterator<Item = &'a Service> {
     let services = state.services.live().map(|service| &*service.value);
@@ -32,8 +40,9 @@ pub fn project_of_container<'a>(state: &'a State, id: &str) -> Option<&'a str> {
     if let Some(task) = state.services.tasks.get(id) {
         return project_of_service(state.services.all.get(&task.service)?);
     }
-    let labels = &state.containers.get(id)?.request.as_ref()?.create["Labels"];
-    labels[STACK_LABEL].as_str().or(labels[COMPOSE_PROJECT_LABEL].as_str())
+    let request = state.containers.get(id)?.request.as_ref()?;
+    let Labelled { labels } = Labelled::deserialize(&request.create).ok()?;
+    labels.get(STACK_LABEL).or(labels.get(COMPOSE_PROJECT_LABEL)).copied()
 }
 
 /// Whether a container with this ID and these labels belongs to the projects.

@@ -5,9 +5,9 @@ use std::sync::Arc;
 
 use berth_cluster_model::State;
 use berth_cluster_model::deployers::{conceal, project_of_service, sees_container, sees_network, sees_volume};
-use berth_wire::docker::{NetworkResource, VolumeList, VolumeResource};
+use berth_wire::docker::{EventMessage, NetworkResource, VolumeList, VolumeResource};
 use berth_wire::grants::Projects;
-use serde::Deserialize as _;
+use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::images::keep_own_names;
@@ -18,17 +18,23 @@ use crate::transport::http::url_encode;
 
 /// Whether an event is about a container or service of the projects. No other kind says whose its object is.
 pub(in crate::router) fn is_visible_event(state: &State, projects: &Projects, line: &str) -> bool {
-    let event: Value = serde_json::from_str(line).unwrap_or_default();
-    let id = event["Actor"]["ID"].as_str().unwrap_or_default();
-    match event["Type"].as_str() {
-        Some("container") => sees_container(state, projects, id, &labels_in(&event["Actor"]["Attributes"])),
-        Some("service") => projects.owns(state.services.all.get(id).and_then(|one| project_of_service(one))),
+    let EventMessage { kind, actor, .. } = berth_wire::json::from_str(line).unwrap_or_default();
+    match kind.as_str() {
+        "container" => sees_container(state, projects, &actor.id, &actor.attributes),
+        "service" => {
+            let service = state.services.all.get(actor.id.as_str());
+            projects.owns(service.and_then(|service| project_of_service(service)))
+        }
         _ => false,
     }
 }
 
-fn labels_in(labels: &Value) -> BTreeMap<String, String> {
-    BTreeMap::deserialize(labels).unwrap_or_default()
+/// What says whose a row of `docker ps` is.
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+struct ContainerRow {
+    id: String,
+    labels: BTreeMap<String, String>,
 }
 
 impl Router {
@@ -91,10 +97,12 @@ impl Gate<'_> {
         let projects = self.projects();
         match kind {
             "containers" => {
-                let id = row["Id"].as_str().unwrap_or_default();
-                let is_own = sees_container(state, projects, id, &labels_in(&row["Labels"]));
+                let ContainerRow { id, labels } = ContainerRow::deserialize(&*row).unwrap_or_default();
+                let is_own = sees_container(state, projects, &id, &labels);
                 // It says why a container waits.
-                conceal(state, projects, &mut row["Status"]);
+                if let Some(status) = row.get_mut("Status").filter(|_| is_own) {
+                    conceal(state, projects, status);
+                }
                 is_own
             }
             "images" => keep_own_names(projects, row),
