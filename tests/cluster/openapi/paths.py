@@ -54,7 +54,8 @@ def mentioned_paths():
     paths = set(re.findall(r'"(/berth/[^"?]+)', code)) - {"/berth/hosts/{*path}"}
     for pattern in re.findall(r'\["berth",([^\]]*)\]', code):
         paths.update(slice_paths("/berth", pattern))
-    return paths
+    # The audit log and the concealment of other projects name groups of routes by these.
+    return paths - {"/berth/deploys", "/berth/releases", "/berth/services/{}/{}"}
 
 
 def without_names(paths):

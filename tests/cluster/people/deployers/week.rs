@@ -84,10 +84,7 @@ fn a_deployer_does_a_teams_week() {
     let console = log
         .lines()
         .find(|line| line.contains("person:ci") && line.contains("/exec\""));
-    assert!(
-        console.unwrap().contains("project=shop service=shop_web"),
-        "{console:?}"
-    );
+    assert!(console.unwrap().contains("project=shop service=web"), "{console:?}");
     ci.compose(&shop, "down -v", 0, &[]);
 }
 
@@ -103,6 +100,9 @@ fn taking_turns_with_an_admin_never_brings_back_an_older_image() {
         ("one", &admin, "mine", &ci, 0),
         ("two", &ci, "berth.internal/shop/mine", &admin, 1),
         ("three", &admin, "mine", &ci, 0),
+        // These come from the build cache, with their earlier dates.
+        ("two", &ci, "berth.internal/shop/mine", &admin, 1),
+        ("one", &admin, "mine", &ci, 0),
     ] {
         shop.write("app/version", version);
         builder

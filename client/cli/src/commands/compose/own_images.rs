@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use berth_compose::stack::StackStatus;
 use berth_compose::{ComposeError, Project, PullPolicy, remedies};
 use berth_sdk::{Endpoint, EngineClient, SdkError};
-use berth_wire::clock::parse_rfc3339;
+use berth_wire::clock::Timestamp;
 use berth_wire::docker::ImageInspect;
 use berth_wire::message;
 use berth_wire::reasons::Reason;
@@ -68,12 +68,12 @@ pub(super) async fn refuse_older(
     for service in services.filter(|service| selected.contains(&service.name) && service.build.is_none()) {
         let name = &service.image;
         let own = own_name(&project.name, name).ok().filter(|own| own != name);
-        let running = own.and_then(|own| state.stack.deployed_images.get(&own));
+        let running = own.filter(|own| state.stack.deployed_images.contains_key(own));
         let Some((running, image)) = running.zip(state.images.get(name)) else {
             continue;
         };
 
-        let running = inspect_all(client, running.clone()).await?;
+        let running = inspect_all(client, [running].into()).await?;
         let is_renewed = ImageWork::for_stack(project, selected, &state.images, args)?.provides(name);
         if !is_renewed && running.values().any(|running| is_newer(running, image)) {
             return Err(Failure::from(ComposeError::Usage(message!(
@@ -86,8 +86,10 @@ pub(super) async fn refuse_older(
     Ok(())
 }
 
+/// The later tag counts, as it does between hosts. A reproducible or cached build has an old date of creation.
 fn is_newer(image: &ImageInspect, other: &ImageInspect) -> bool {
-    parse_rfc3339(&image.created) > parse_rfc3339(&other.created)
+    let tagged = |image: &ImageInspect| image.metadata.last_tag_time.parse::<Timestamp>().ok();
+    image.id != other.id && tagged(image) > tagged(other)
 }
 
 fn own_name(project: &str, name: &str) -> Result<String, Failure> {

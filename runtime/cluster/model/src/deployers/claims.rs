@@ -89,9 +89,18 @@ impl<'a> Shared<'a> {
         };
 
         let mut owners = Vec::new();
+        if name.is_empty() {
+            return owners;
+        }
         for service in self.state.services.live() {
-            if is_called(&service.container().labels, &service.name) {
-                owners.push(project_of_service(service));
+            let project = project_of_service(service);
+            let names = names_of_service(service);
+            let is_registered = match project {
+                Some(project) => name.starts_with(&format!("{project}_")) && names.contains(name),
+                None => names.contains(name),
+            };
+            if is_registered || is_called(&service.container().labels, &service.name) {
+                owners.push(project);
             }
         }
         for host in self.state.hosts.keys() {
@@ -141,6 +150,15 @@ pub(super) fn registered_names(config: &ContainerConfig) -> BTreeSet<String> {
         .collect()
 }
 
+fn names_of_service(service: &Service) -> BTreeSet<String> {
+    let container = service.container();
+    registered_names(&ContainerConfig {
+        labels: container.labels.clone(),
+        env: container.env.clone(),
+        ..ContainerConfig::default()
+    })
+}
+
 /// Checks that an existing volume or network with these labels is not one that another project's deployer has made.
 ///
 /// # Errors
@@ -185,12 +203,7 @@ pub fn check_unclaimed(state: &State, spec: &ServiceSpec, external: &BTreeSet<St
             }
         }
 
-        let config = ContainerConfig {
-            labels: container.labels.clone(),
-            env: container.env.clone(),
-            ..ContainerConfig::default()
-        };
-        if stored.is_none() && registered_names(&config).contains(&spec.name.to_ascii_lowercase()) {
+        if stored.is_none() && names_of_service(other).contains(&spec.name.to_ascii_lowercase()) {
             return Err(CommandError::conflict(format!(
                 "the deployer of project {owner} registers a service as {}, so lookups would find both. Rename one",
                 spec.name

@@ -125,7 +125,12 @@ impl Deployer<'_> {
             .map(|kept| registered_names(&kept.request.config))
             .unwrap_or_default();
         for name in registered_names(&request.config).difference(&had) {
-            Rule::OtherName.require(!self.is_others_name(name), &format!("name {name}"))?;
+            let key = format!("name {name}");
+            Rule::OtherName.require(!self.is_others_name(name), &key)?;
+            // Only with the project before it does a name count outside the project.
+            if name.starts_with(&format!("{}_", self.project)) {
+                self.check_new_name(name, &key)?;
+            }
         }
         Ok(())
     }
@@ -216,7 +221,7 @@ impl Deployer<'_> {
 
         let mut services = self.state.services.live();
         let is_others = services.any(|service| project_of_service(service).is_some_and(is_claimant));
-        Rule::OtherName.require(!is_others, key)
+        Rule::OtherPrefix.require(!is_others, key)
     }
 
     fn is_plain_template(&self, name: &str) -> bool {

@@ -136,9 +136,6 @@ impl Deployer<'_> {
             task: &parsed.task,
         };
         self.check_service(wanted, stored)?;
-        if stored.is_none() {
-            self.check_new_name(&parsed.name, "its name")?;
-        }
 
         let images = self.find_image(&parsed.image, stored)?;
         let mounted_ids = self.check_mounted_images(&parsed.task, revision)?;

@@ -54,7 +54,7 @@ impl Deployer<'_> {
 
         // On a network that an admin has shared, other projects resolve its name.
         let is_within_project = self.check_networks(&candidate, None).is_ok();
-        Rule::OtherName.require(
+        Rule::SharedNetwork.require(
             is_within_project || is_generated || name.is_empty(),
             &format!("--name {name}"),
         )?;

@@ -27,6 +27,8 @@ pub(super) enum Rule {
     OtherKeys,
     SharedProxy,
     OtherName,
+    OtherPrefix,
+    SharedNetwork,
     UnlistedName,
     UnlistedPort,
     OtherImage,
@@ -83,6 +85,13 @@ impl Rule {
             Self::OtherName => {
                 "clients outside the project could take this name for another's. Choose another, or have an admin \
                  deploy this service once"
+            }
+            Self::OtherPrefix => {
+                "it begins like the names of another project. Choose another, as with the key name, or have an admin \
+                 deploy this service once"
+            }
+            Self::SharedNetwork => {
+                "other projects would resolve it on a network that an admin has shared. Leave it out"
             }
             Self::UnlistedName => {
                 "the grant does not list this name, or another project serves it. An admin can list it with --https \

@@ -87,8 +87,10 @@ impl Deployer<'_> {
         } = network;
 
         Rule::OtherName.require(name != berth_wire::grants::BUILD_NETWORK, "name")?;
-        if self.state.network.find_overlay(name).is_none() {
-            self.check_new_name(name, "name")?;
+        match self.state.network.find_overlay(name) {
+            // A name would win over the other network's short ID.
+            Some(found) => Rule::OtherName.require(found.name == *name, "name")?,
+            None => self.check_new_name(name, "name")?,
         }
         let is_plain = !*ingress && !*config_only && config_from.as_ref().is_none_or(|from| from.network.is_empty());
         Rule::HostRoutes.require(driver == "overlay" && is_plain, "driver")?;

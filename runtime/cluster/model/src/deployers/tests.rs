@@ -160,6 +160,8 @@ fn a_spec_uses_only_what_its_projects_own() {
         ["C.Labels", { "berth.service": "eu_db" }, "name shop_eu_db"],
         ["C.Labels", { "berth.keys.register": "shop_eu_db" }, "name shop_eu_db"],
         ["C.Env", ["SERVICE_NAME=shop_eu_db"], "name shop_eu_db"],
+        ["C.Env", ["SERVICE_NAME=shop_eu_pay"], "name shop_eu_pay"],
+        ["C.Env", ["SERVICE_NAME=EU_later"], "name shop_eu_later"],
         ["C.Env", ["VIRTUAL_HOST=eu.example.com"], "environment VIRTUAL_HOST"],
         ["Labels", { "traefik.enable": "true" }, "labels traefik.enable"],
         ["Labels", { "traefik.enable": "false" }, null],
