@@ -1,5 +1,5 @@
 //! The allowlist of the Docker port: the lowest role for each route, and how to find the project of its object. Any
-//! other route is an admin's. `tests/cluster/people/routes.rs` fails for one that nobody has decided on.
+//! other route is an admin's. `tests/cluster/people/routes.rs` fails for one without a decision.
 
 use berth_wire::access::{Person, Role};
 

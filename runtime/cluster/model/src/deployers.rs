@@ -11,6 +11,7 @@ mod container;
 mod deploy;
 mod labels;
 mod one_off;
+mod ports;
 mod privileges;
 mod refusal;
 mod resources;

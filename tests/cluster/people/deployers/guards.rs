@@ -180,7 +180,7 @@ fn a_deployer_gets_nothing_of_another_project() {
     deploy_shop_eu(&office);
     check_cases(&office, &SHARING_CASES);
 
-    // A tag of its own changes nobody's name.
+    // A tag of its own changes no other project's name.
     let (admin, deployer) = (office.laptop("ops"), office.laptop("ci"));
     let shop = office.project("shop", "services: {web: {<<: *app, image: eu-app}}");
     let meaning = "docker image inspect -f '{{.Id}}' eu-app";

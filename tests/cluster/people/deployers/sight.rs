@@ -65,6 +65,12 @@ fn nothing_shows_a_project_to_the_deployer_of_another() {
     grant(&office.hosts, "alice", "read-only --project shop").ok();
     let [admin, deployer, reader] = ["ops", "ci", "alice"].map(|name| office.laptop(name));
 
+    // An image that Docker Compose has built gives this label to any container.
+    admin.ok("docker run --name plain -l com.docker.compose.project=shop app echo log of zebra");
+    admin.expect("berth logs --all --grep log", HIDDEN);
+    assert!(!deployer.run("berth logs --all --grep log").stdout.contains(HIDDEN));
+    admin.ok("docker rm plain");
+
     let deploy = |person: &str, project: &str, word: &str, port: &str| {
         let file = FILE.replace("WORD", word).replace("PORT", port);
         let (laptop, directory) = (office.laptop(person), office.project(project, &file));

@@ -201,6 +201,7 @@ async fn list(engine: &EngineClient, output: Output) -> Result<(), Failure> {
     if output == Output::Json {
         return Ok(print_line(&document.to_string())?);
     }
+
     let grants: Vec<Grant> = serde_json::from_value(document)?;
     let rows = grants.iter().map(|grant| {
         let fingerprint = format!("{:.12}", grant.fingerprint);
@@ -224,6 +225,7 @@ async fn list(engine: &EngineClient, output: Output) -> Result<(), Failure> {
             publish.join(","),
         ]
     });
+
     Ok(print(&format_table(
         &["NAME", "ROLE", "EXPIRES", "FINGERPRINT", "PROJECTS", "HTTPS", "PUBLISH"],
         rows,

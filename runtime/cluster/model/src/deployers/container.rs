@@ -5,11 +5,11 @@ use berth_wire::docker::{CreateRequest, VolumeResource};
 use berth_wire::network::owner::project_of;
 
 use super::claims::{Shared, may_be_same_volume, registered_names};
+use super::ports::Published;
 use super::privileges::{are_safe_volume_options, check_privileges};
 use super::refusal::{Refusal, Rule};
 use super::{Deployer, project_of_service};
-use crate::services::parse::Options;
-use crate::services::{Service, TaskSpec, render};
+use crate::services::{TaskSpec, render};
 
 /// What a template in a volume's name may stand for. A label could make it any name.
 const VOLUME_PLACEHOLDERS: [&str; 5] = [".Task.Slot", ".Task.ID", ".Task.Name", ".Node.ID", ".Node.Hostname"];
@@ -117,9 +117,7 @@ impl Deployer<'_> {
         let mut new_files = new_files.filter(|id| kept.is_none_or(|kept| !kept.files.contains(id)));
         new_files.try_for_each(|id| self.check_file(id))?;
 
-        for binding in request.host_config.port_bindings.values().flatten().flatten() {
-            self.check_published(&binding.host_port)?;
-        }
+        Published::of_request(request).try_for_each(|published| self.check_published(&published))?;
 
         let had = kept
             .map(|kept| registered_names(&kept.request.config))
@@ -244,34 +242,8 @@ impl Deployer<'_> {
         Rule::AdminsData.require(!Shared::new(self.state).is_admins_file(id), &key)
     }
 
-    /// Checks a port or range of ports on the hosts. An empty one asks for any free port, which takes nobody's.
-    pub(super) fn check_published(&self, ports: &str) -> Result<(), Refusal> {
-        if matches!(ports, "" | "0") {
-            return Ok(());
-        }
-
-        let own = self.state.services.live();
-        let own = Vec::from_iter(own.filter(|service| project_of_service(service) == Some(self.project)));
-        let is_allowed = |port| self.scope.lists_port(port) || own.iter().any(|service| publishes(service, port));
-        let range = berth_wire::grants::parse_ports(ports);
-        Rule::UnlistedPort.require(
-            range.is_ok_and(|mut range| range.all(is_allowed)),
-            &format!("ports {ports}"),
-        )
-    }
-
     fn is_others_name(&self, name: &str) -> bool {
         let owners = Shared::new(self.state).owners_of_name(name);
         owners.iter().any(|owner| !self.scope.projects.owns(*owner))
     }
-}
-
-fn publishes(service: &Service, port: u16) -> bool {
-    let in_mesh = service.current.settings.ingress.iter().any(|own| own.published == port);
-    let in_spec = service.current.spec.endpoint_spec.ports.iter();
-    let options = Options::parse(service.container()).unwrap_or_default();
-
-    in_mesh
-        || in_spec.filter_map(|own| own.published_port).any(|own| own == port)
-        || options.port_ranges().any(|(range, _)| range.contains(&port))
 }

@@ -14,6 +14,7 @@ use serde_json::{Value, json};
 
 use super::claims::Shared;
 use super::container::{Candidate, volumes_of};
+use super::ports::Published;
 use super::refusal::{Refusal, Rule};
 use super::{Deployer, project_of_service};
 use crate::schema::https::Https;
@@ -166,7 +167,7 @@ impl Deployer<'_> {
         self.check_labels(&spec.labels, stored.map(|stored| &stored.current.spec.labels))?;
 
         for port in ingress {
-            self.check_published(&port.published.to_string())?;
+            self.check_published(&Published::in_mesh(port))?;
         }
         for name in shared_volumes {
             let is_mounted = container.volumes.iter().any(|volume| volume.name == *name);

@@ -87,7 +87,7 @@ impl Deployer<'_> {
             Rule::OnlyStacks.require(!name.starts_with("affinity:"), "environment affinity")?;
         }
 
-        // Whoever creates the container rejects labels that do not parse.
+        // The engine rejects labels that do not parse.
         let keys = |config: &ContainerConfig| KeysLabels::parse(&config.labels, "").unwrap_or_default();
         let (wanted, had) = (keys(config), kept.map(keys).unwrap_or_default());
         let readable = [had.read, had.write.clone()].concat();

@@ -193,6 +193,34 @@ fn a_connection_that_an_admin_has_made_is_kept_but_not_copied() {
 }
 
 #[test]
+fn a_port_that_an_admin_has_published_is_kept_but_not_widened() {
+    let bound = |target: &str, address: &str| {
+        let options = json!({ "PortBindings": { target: [{ "HostIp": address, "HostPort": "5432" }] } });
+        web_with("C.Labels", &json!({ "berth.options": options.to_string() }))
+    };
+    let of_spec = |mode: &str| {
+        let ports = json!([{ "TargetPort": 80, "PublishedPort": 5432, "PublishMode": mode }]);
+        web_with("EndpointSpec.Ports", &ports)
+    };
+
+    let local = bound("80/tcp", "127.0.0.1");
+    for (deployed, wanted, is_allowed) in [
+        (&local, &local, true),
+        (&local, &bound("80/tcp", ""), false),
+        (&local, &bound("80/udp", "127.0.0.1"), false),
+        (&local, &of_spec("ingress"), false),
+        (&of_spec("ingress"), &of_spec("ingress"), true),
+        (&of_spec("ingress"), &local, true),
+        (&of_spec("host"), &of_spec("host"), true),
+    ] {
+        let mut state = state();
+        deploy(&mut state, deployed);
+        let result = admit(&state, "web", wanted.clone());
+        assert_eq!(result.is_ok(), is_allowed, "{deployed} {wanted}: {result:?}");
+    }
+}
+
+#[test]
 fn a_service_with_privileges_stays_the_admins_with_its_volumes() {
     let mut state = state();
     let privileged = web_with("C.CapabilityAdd", &json!(["CAP_SYS_ADMIN"]));

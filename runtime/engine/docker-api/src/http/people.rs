@@ -126,6 +126,7 @@ fn authorize(api: &Api, caller: &FromPerson, method: &str, path: &str) -> Result
     let Identity::Person(person) = &caller.client.identity else {
         return Err(message!("this port needs a grant"));
     };
+
     // The front goes on admitting people while the engine stalls.
     let port = api.docker_access_port().borrow().clone();
     if !port.is_some_and(|port| port.admission.borrow().confirms(person)) {
@@ -133,6 +134,7 @@ fn authorize(api: &Api, caller: &FromPerson, method: &str, path: &str) -> Result
             "the grant is revoked or expired, or this host cannot confirm it"
         ));
     }
+
     let segments: Vec<&str> = path.split('/').skip(1).collect();
     match (person.role, method, path) {
         _ if caller.is_cross_site => Err(message!("requests from other sites are rejected")),

@@ -38,8 +38,8 @@ struct ContainerRow {
 }
 
 impl Router {
-    /// The volumes of all hosts, or those with `name` in their names. A silent host's have no labels, so that nobody
-    /// owns them.
+    /// The volumes of all hosts, or those with `name` in their names. A silent host's have no labels, and so no
+    /// owner.
     pub(crate) async fn volumes_of_all_hosts(self: &Arc<Self>, name: Option<&str>) -> Vec<VolumeResource> {
         let filters = name.map(|name| url_encode(&json!({ "name": [name] }).to_string()));
         let target = format!("/volumes?filters={}", filters.unwrap_or_default());

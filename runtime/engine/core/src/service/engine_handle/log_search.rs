@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use berth_wire::grants::Projects;
+use berth_wire::labels::{ONE_OFF_LABEL, STACK_LABEL};
 use berth_wire::log_search::{FoundLines, LogSearch, Matches};
 use berth_wire::logs::{KeptEntry, KeptFilter};
 use berth_wire::network::owner::project_of;
@@ -33,7 +34,10 @@ impl EngineHandle {
         let mut searched_tasks = BTreeSet::new();
 
         for container in self.containers().list().await? {
-            let project = project_of(&container.config.labels).unwrap_or_default();
+            // Docker Compose puts the project's label on its images too, but these two only on containers.
+            let labels = &container.config.labels;
+            let is_member = labels.contains_key(STACK_LABEL) || labels.contains_key(ONE_OFF_LABEL);
+            let project = project_of(labels).filter(|_| is_member).unwrap_or_default();
             if is_hidden(project) || !may_have_lines(&container, matches.search()) {
                 continue;
             }
