@@ -53,11 +53,11 @@ fn check_tunnels(site: &Site) {
     let script = "ambassador db; status http://127.0.0.1:5432/dump || eventually 'grep -q read-only log'";
     assert_eq!(run(site, ". eve/env", script).trim(), "000");
     let log = site.hosts.log(0);
-    for (person, result) in [("ann", "started"), ("eve", "denied")] {
-        let (who, end) = (
-            format!("who=person:{person} "),
-            format!("/tunnel/5432\" result={result}"),
-        );
+    for (person, outcome) in [
+        ("ann", "project=shop service=db result=started"),
+        ("eve", "result=denied"),
+    ] {
+        let (who, end) = (format!("who=person:{person} "), format!("/tunnel/5432\" {outcome}"));
         assert!(
             log.lines().any(|line| line.contains(&who) && line.contains(&end)),
             "{log}"
