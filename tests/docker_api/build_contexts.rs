@@ -122,3 +122,23 @@ fn builds_from_archives_and_dockerfiles_on_stdin_or_at_urls() {
     }
     bench.finish();
 }
+
+#[test]
+fn wildcard_may_match_more_files_than_the_engine_may_open() {
+    if skip_on_reference("limits Berth's own process") {
+        return;
+    }
+    let bench = TestBench::new();
+    let dir = bench.scratch.join("many");
+    fs::create_dir(&dir).unwrap();
+    for number in 0..300 {
+        fs::write(dir.join(format!("{number}.js")), "x").unwrap();
+    }
+    let dockerfile = "FROM app\nCOPY *.js /js/\nRUN test $(ls /js | wc -l) = 300\n";
+    fs::write(dir.join("Dockerfile"), dockerfile).unwrap();
+
+    let pid = bench.engine.id().to_string();
+    run(Command::new("prlimit").args(["--pid", &pid, "--nofile=200:"]), TIMEOUT).ok();
+    run(&mut build_command(&bench, true, &["many"]), TIMEOUT).ok();
+    bench.finish();
+}

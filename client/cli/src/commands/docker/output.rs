@@ -326,21 +326,40 @@ fn shorten(text: &str, limit: usize, width: ColumnWidth) -> String {
     short
 }
 
-/// Formats a container's ports like docker's client.
+/// Formats a container's ports like docker's client. Consecutive ones are one range.
 pub(crate) fn format_ports(ports: &[PortSummary]) -> String {
-    let mut texts: Vec<String> = ports
-        .iter()
-        .map(|port| {
-            let inside = format!("{}/{}", port.private_port, port.protocol);
-            match port.public_port {
-                None => inside,
-                Some(public) if port.ip.contains(':') => format!("[{}]:{public}->{inside}", port.ip),
-                Some(public) => format!("{}:{public}->{inside}", port.ip),
-            }
-        })
-        .collect();
+    let mut sorted = Vec::from_iter(ports);
+    sorted.sort_by_key(|port| (&port.protocol, &port.ip, port.private_port, port.public_port));
+
+    let ranges = sorted.chunk_by(|port, next| {
+        let follows = |number: u16, next: u16| number.checked_add(1) == Some(next);
+        let is_published_alike = match (port.public_port, next.public_port) {
+            (Some(public), Some(next)) => follows(public, next),
+            (public, next) => public == next,
+        };
+        (&port.protocol, &port.ip) == (&next.protocol, &next.ip)
+            && follows(port.private_port, next.private_port)
+            && is_published_alike
+    });
+    let mut texts = Vec::from_iter(ranges.map(|range| format_port_range(range[0], range[range.len() - 1])));
     texts.sort();
     texts.join(", ")
+}
+
+fn format_port_range(first: &PortSummary, last: &PortSummary) -> String {
+    let numbers = |first: u16, last: u16| {
+        if first == last {
+            first.to_string()
+        } else {
+            format!("{first}-{last}")
+        }
+    };
+    let inside = format!("{}/{}", numbers(first.private_port, last.private_port), first.protocol);
+    match first.public_port.zip(last.public_port) {
+        None => inside,
+        Some((from, to)) if first.ip.contains(':') => format!("[{}]:{}->{inside}", first.ip, numbers(from, to)),
+        Some((from, to)) => format!("{}:{}->{inside}", first.ip, numbers(from, to)),
+    }
 }
 
 #[cfg(test)]
@@ -377,6 +396,31 @@ mod tests {
              0123456789ab   app     \"httpd -f -p 80 and …\"   5 seconds ago   Up 5 seconds   0.0.0.0:8000->80/tcp, 53/udp   web\n"
         );
         assert!(container_table(&[], ColumnWidth::Short, 0).starts_with("CONTAINER ID   IMAGE   COMMAND"));
+    }
+
+    #[test]
+    fn consecutive_ports_are_one_range() {
+        let port = |(ip, public_port, private_port): (&str, Option<u16>, u16)| PortSummary {
+            ip: ip.to_owned(),
+            private_port,
+            public_port,
+            protocol: "udp".to_owned(),
+        };
+        for (ports, expected) in [
+            (vec![("", None, 2), ("", None, 1), ("", None, 4)], "1-2/udp, 4/udp"),
+            (vec![("::", Some(7), 1), ("::", Some(8), 2)], "[::]:7-8->1-2/udp"),
+            (
+                vec![("::", Some(8), 1), ("::", Some(7), 2)],
+                "[::]:7->2/udp, [::]:8->1/udp",
+            ),
+            (
+                vec![("::", Some(7), 1), ("::1", Some(8), 2)],
+                "[::1]:8->2/udp, [::]:7->1/udp",
+            ),
+            (vec![("", None, 65_535), ("", None, 65_534)], "65534-65535/udp"),
+        ] {
+            assert_eq!(format_ports(&Vec::from_iter(ports.into_iter().map(port))), expected);
+        }
     }
 
     #[test]

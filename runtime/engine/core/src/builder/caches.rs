@@ -114,9 +114,9 @@ impl StageBuild<'_> {
         let root = self.source_root(Some(from), instruction).await?;
         let to = File::open(path)?;
         let copied = self.builder.engine.actions.run_blocking(move || {
-            let found = ResolvedSource::open(&root, &source)?.filter(|found| found.is_directory);
+            let found = ResolvedSource::find(&root, &source)?.filter(ResolvedSource::is_directory);
             let found = found.ok_or_else(|| missing_source_error(&source))?;
-            let copied = found.source.copy(to.into(), ExtractOptions::default());
+            let copied = found.open()?.copy(to.into(), ExtractOptions::default());
             copied.map_err(|error| Failure::Image(error.into()))
         });
         copied.await?

@@ -62,14 +62,14 @@ impl Builder {
         let base = draft.clone();
         let copied = self.engine.actions.run_blocking(move || {
             let top = Path::new("/");
-            let found = ResolvedSource::open(&root, top)?.ok_or(Failure::Stopping)?;
-            let digest = found.source.digest()?;
+            let found = ResolvedSource::find(&root, top)?.ok_or(Failure::Stopping)?;
+            let digest = found.open()?.digest()?;
             let options = ExtractOptions {
                 owner: Some((0, 0)),
                 ..ExtractOptions::default()
             };
             let ((), layer) = actions.modify_build_rootfs(&base, |root| {
-                let copied = found.source.copy(root.create_dir_all(top, (0, 0))?, options);
+                let copied = found.open()?.copy(root.create_dir_all(top, (0, 0))?, options);
                 copied.map_err(|error| Failure::Image(error.into()))
             })?;
             Ok::<_, Failure>((digest, layer))

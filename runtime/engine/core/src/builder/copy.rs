@@ -55,9 +55,10 @@ impl CopyPlan {
         let owner = options.owner.unwrap_or((0, 0));
         let failed = |error: berth_images::ArchiveError| Failure::Image(error.into());
 
-        let CopySource::File(parent, name, _) = &resolved.source else {
+        let source = resolved.open()?;
+        let CopySource::File(parent, name, _) = &source else {
             let to = root.create_dir_all(target, owner)?;
-            return resolved.source.copy(to, options).map_err(failed);
+            return source.copy(to, options).map_err(failed);
         };
 
         if self.unpacks

@@ -303,7 +303,7 @@ impl CopyPlan {
         let mut parts = vec![self.target.clone(), format!("{:?}{:?}", self.owner, self.mode)];
         for found in &self.sources {
             parts.push(found.path.to_string_lossy().into_owned());
-            parts.push(found.source.digest()?);
+            parts.push(found.open()?.digest()?);
         }
         self.digest = digest_of(&serde_json::to_vec(&parts)?);
         Ok(())

@@ -80,7 +80,7 @@ impl Builder {
 
         let directory = path.parent().unwrap_or(&path);
         let name = Path::new("/").join(path.file_name().unwrap_or_default());
-        let found = ResolvedSource::open(&Arc::new(RootfsMount::from_host_path(directory)?), &name)?;
+        let found = ResolvedSource::find(&Arc::new(RootfsMount::from_host_path(directory)?), &name)?;
         found.ok_or_else(|| failed(format!("{url}: downloaded file is missing")))
     }
 

@@ -248,8 +248,8 @@ impl StageBuild<'_> {
             let source = mount_source_path(flag);
             let root = self.source_root(None, instruction).await?;
             let digest = self.builder.engine.actions.run_blocking(move || {
-                let found = ResolvedSource::open(&root, &source)?.ok_or_else(|| missing_source_error(&source))?;
-                Ok::<_, Failure>(found.source.digest()?)
+                let found = ResolvedSource::find(&root, &source)?.ok_or_else(|| missing_source_error(&source))?;
+                Ok::<_, Failure>(found.open()?.digest()?)
             });
             digests.push(digest.await??);
         }
@@ -310,11 +310,11 @@ impl StageBuild<'_> {
         let root = self.source_root(from, instruction).await?;
         let temp_dir = self.builder.create_temp_dir("bind")?;
         let copied = self.builder.engine.actions.run_blocking(move || {
-            let found = ResolvedSource::open(&root, &source)?.ok_or_else(|| missing_source_error(&source))?;
+            let found = ResolvedSource::find(&root, &source)?.ok_or_else(|| missing_source_error(&source))?;
             let options = ExtractOptions::default();
-            let copied = found.source.copy(File::open(&temp_dir)?.into(), options);
+            let copied = found.open()?.copy(File::open(&temp_dir)?.into(), options);
             copied.map_err(|error| Failure::Image(error.into()))?;
-            Ok(if found.is_directory {
+            Ok(if found.is_directory() {
                 temp_dir
             } else {
                 temp_dir.join(found.name())

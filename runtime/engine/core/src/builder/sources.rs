@@ -14,49 +14,63 @@ use crate::model::error::Failure;
 /// The kernel's limit on symlinks followed in one path.
 const MAX_SYMLINKS: usize = 40;
 
-/// A file or directory that is copied.
+/// A file or directory that is copied. It holds no descriptor, since a wildcard can match more files than a process may
+/// have open.
 #[derive(Debug)]
 pub(super) struct ResolvedSource {
+    root: Arc<RootfsMount>,
     /// The path before symlink resolution.
     pub(super) path: PathBuf,
-    pub(super) source: CopySource,
-    pub(super) is_directory: bool,
+    /// The path after it.
+    real_path: PathBuf,
+    /// What is copied of a directory. `None` for any other file.
+    contents: Option<CopyFilter>,
     /// Never unpack this source, even if it is an archive.
     pub(super) never_unpack: bool,
 }
 
 impl ResolvedSource {
-    /// Opens a path, following symlinks; `None` if it does not exist.
-    pub(super) fn open(root: &Arc<RootfsMount>, path: &Path) -> Result<Option<Self>, Failure> {
-        let real = resolve_symlinks(root, path)?;
-        let Some(metadata) = root.metadata(&real, false)? else {
-            return Ok(None);
-        };
-        let is_directory = metadata.kind() == FileType::Directory;
-        let source = if is_directory {
-            root.open_directory(&real)?
-                .map(|directory| CopySource::Contents(directory, CopyFilter::default()))
-        } else {
-            let name = path.file_name().unwrap_or_default().as_bytes().to_vec();
-            let location = root.open_parent(&real)?;
-            location.map(|(parent, real)| CopySource::File(parent, real, name))
-        };
-        Ok(source.map(|source| Self {
+    /// Finds a path, following symlinks; `None` if it does not exist.
+    pub(super) fn find(root: &Arc<RootfsMount>, path: &Path) -> Result<Option<Self>, Failure> {
+        let real_path = resolve_symlinks(root, path)?;
+        Ok(root.metadata(&real_path, false)?.map(|metadata| Self {
+            root: Arc::clone(root),
             path: path.to_owned(),
-            source,
-            is_directory,
+            real_path,
+            contents: (metadata.kind() == FileType::Directory).then(CopyFilter::default),
             never_unpack: false,
         }))
+    }
+
+    pub(super) fn is_directory(&self) -> bool {
+        self.contents.is_some()
+    }
+
+    /// Opens it for one copy or digest.
+    pub(super) fn open(&self) -> Result<CopySource, Failure> {
+        let source = match &self.contents {
+            Some(filter) => {
+                let directory = self.root.open_directory(&self.real_path)?;
+                directory.map(|directory| CopySource::Contents(directory, filter.clone()))
+            }
+            None => {
+                let location = self.root.open_parent(&self.real_path)?;
+                location.map(|(parent, real_name)| CopySource::File(parent, real_name, self.name().as_bytes().to_vec()))
+            }
+        };
+        source.ok_or_else(|| Failure::NoSuchThing(format!("stat {}: file does not exist", self.path.display())))
     }
 
     /// Applies exclude patterns to a directory's contents or a file's name. Returns false if the source
     /// itself is excluded.
     pub(super) fn apply_excludes(&mut self, ignored: &IgnoreRules) -> Result<bool, Failure> {
-        if let CopySource::Contents(directory, choice) = &mut self.source {
-            choice.exclude_matching(directory, ignored)?;
-            return Ok(true);
+        let Some(filter) = &mut self.contents else {
+            return Ok(!ignored.excludes(&self.name().to_string_lossy()));
+        };
+        if let Some(directory) = self.root.open_directory(&self.real_path)? {
+            filter.exclude_matching(&directory, ignored)?;
         }
-        Ok(!ignored.excludes(&self.name().to_string_lossy()))
+        Ok(true)
     }
 
     /// The last path component.
@@ -80,7 +94,7 @@ pub(super) fn resolve_symlinks(root: &RootfsMount, path: &Path) -> Result<PathBu
 /// All sources that match a glob pattern, in order.
 pub(super) fn find_matching_sources(root: &Arc<RootfsMount>, pattern: &str) -> Result<Vec<ResolvedSource>, Failure> {
     let found = expand_glob(root, PathBuf::from("/"), pattern, false)?;
-    let found = found.iter().map(|path| ResolvedSource::open(root, path));
+    let found = found.iter().map(|path| ResolvedSource::find(root, path));
     found.filter_map(Result::transpose).collect()
 }
 
@@ -96,15 +110,15 @@ pub(super) fn find_with_parents(root: &Arc<RootfsMount>, pattern: &str) -> Resul
             only.push(below.as_os_str().as_bytes().to_vec());
         }
     }
-    let directory = root.open_directory(&pivot)?.filter(|_| !only.is_empty());
-    let choice = |only| CopyFilter {
-        included: only,
-        ..CopyFilter::default()
-    };
-    Ok(directory.map(|directory| ResolvedSource {
-        path: pivot,
-        source: CopySource::Contents(directory, choice(only)),
-        is_directory: true,
+    let has_matches = root.open_directory(&pivot)?.is_some() && !only.is_empty();
+    Ok(has_matches.then(|| ResolvedSource {
+        root: Arc::clone(root),
+        path: pivot.clone(),
+        real_path: pivot,
+        contents: Some(CopyFilter {
+            included: only,
+            ..CopyFilter::default()
+        }),
         never_unpack: true,
     }))
 }

@@ -1,6 +1,7 @@
 //! Merges a create request with the image's and the daemon's defaults, as shown by inspect.
 
 use std::borrow::Cow;
+use std::collections::BTreeSet;
 
 use berth_plan::{MASKED_PATHS, READ_ONLY_PATHS};
 use berth_wire::docker::{ContainerConfig, CreateRequest, HealthConfig, HostConfig, ImageConfig, Words};
@@ -50,16 +51,9 @@ pub(crate) fn merge_config(request: &CreateRequest, image: &ImageConfig, id: &st
     }
     config.healthcheck = merge_healthcheck(config.healthcheck.take(), image.healthcheck.as_ref());
 
-    for variable in &image.env {
-        let key = variable.split('=').next().unwrap_or(variable);
-        let is_overridden = config
-            .env
-            .iter()
-            .any(|requested| requested.split('=').next() == Some(key));
-        if !is_overridden {
-            config.env.push(variable.clone());
-        }
-    }
+    let mut named: BTreeSet<_> = request.config.env.iter().map(|one| one.split('=').next()).collect();
+    let inherited = image.env.iter().filter(|one| named.insert(one.split('=').next()));
+    config.env.extend(inherited.cloned());
 
     // An image grants nothing, even through a client that recreates a container from its inspected labels.
     for (key, value) in image.labels.iter().filter(|(key, _)| !is_keys_label(key)) {

@@ -62,21 +62,29 @@ pub(super) fn build_environment(
     image: &ImageConfig,
     hostname: &str,
 ) -> Result<Vec<String>, PlanError> {
-    let key = |variable: &str| variable.split('=').next().unwrap_or_default().to_owned();
-    let named: BTreeSet<String> = config.env.iter().map(|variable| key(variable)).collect();
-    let from_image = image.env.iter().filter(|variable| !named.contains(&key(variable)));
+    let named: BTreeSet<&str> = config.env.iter().map(|variable| name_of(variable)).collect();
+    let from_image = image.env.iter().filter(|variable| !named.contains(name_of(variable)));
     let defaults = [format!("PATH={DEFAULT_PATH}"), format!("HOSTNAME={hostname}")];
     let overrides: Vec<String> = config.env.iter().chain(from_image).cloned().collect();
     merge_env(&defaults, &overrides)
 }
 
+fn name_of(variable: &str) -> &str {
+    variable.split_once('=').map_or(variable, |(name, _)| name)
+}
+
 /// Applies `overrides` to `env`, keeping the order. A name without `=` unsets the variable.
 pub(super) fn merge_env(env: &[String], overrides: &[String]) -> Result<Vec<String>, PlanError> {
-    let key = |variable: &str| variable.split('=').next().unwrap_or_default().to_owned();
-    let mut env = env.to_vec();
+    // An unset variable leaves a gap, so that the positions of the others hold.
+    let mut merged: Vec<Option<&String>> = env.iter().map(Some).collect();
+    let mut positions = BTreeMap::new();
+    for (position, variable) in env.iter().enumerate() {
+        positions.entry(name_of(variable)).or_insert(position);
+    }
+
     for variable in overrides {
         reject_nul("Env", variable)?;
-        let name = key(variable);
+        let name = name_of(variable);
         if name.is_empty() {
             return Err(PlanError::Invalid {
                 option: "environment variable",
@@ -84,15 +92,21 @@ pub(super) fn merge_env(env: &[String], overrides: &[String]) -> Result<Vec<Stri
                 reason: "the name is empty",
             });
         }
-        let index = env.iter().position(|other| key(other) == name);
-        match (index, variable.contains('=')) {
-            (Some(index), true) => env[index].clone_from(variable),
-            (Some(index), false) => drop(env.remove(index)),
-            (None, true) => env.push(variable.clone()),
+
+        match (positions.get(name).copied(), variable.contains('=')) {
+            (Some(position), true) => merged[position] = Some(variable),
+            (Some(position), false) => {
+                merged[position] = None;
+                positions.remove(name);
+            }
+            (None, true) => {
+                positions.insert(name, merged.len());
+                merged.push(Some(variable));
+            }
             (None, false) => {}
         }
     }
-    Ok(env)
+    Ok(merged.into_iter().flatten().cloned().collect())
 }
 
 pub(super) fn resolve_working_dir(config: &ContainerConfig, image: &ImageConfig) -> Result<PathBuf, PlanError> {
@@ -216,4 +230,23 @@ fn reject_nul(option: &'static str, text: &str) -> Result<(), PlanError> {
         });
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn variable_keeps_its_place_unless_it_was_unset() {
+        let words = |text: &str| Vec::from_iter(text.split(' ').map(str::to_owned));
+        for (overrides, expected) in [
+            ("C=3 A=4 C=5", "A=4 B=2 C=5"),
+            ("A D", "B=2"),
+            ("A A=3 B=", "B= A=3"),
+            ("C=3 C C=4=5", "A=1 B=2 C=4=5"),
+        ] {
+            let merged = merge_env(&words("A=1 B=2"), &words(overrides)).unwrap();
+            assert_eq!(merged.join(" "), expected, "{overrides}");
+        }
+    }
 }
