@@ -46,7 +46,7 @@ fn main() {
     );
 }
 
-/// Passes the linker those options for a smaller file that it accepts. Every host keeps a copy of the binary in memory.
+/// Passes the linker those options for a smaller file that it accepts.
 fn shrink_binary() {
     let dir = PathBuf::from(env::var_os("OUT_DIR").expect("cargo sets it"));
     let mut arguments = vec![FOLD_IDENTICAL_CODE.to_owned()];

@@ -26,7 +26,7 @@ fn should_retry_race(start_time: Instant, has_enough_attempts: bool) -> bool {
 /// What a ptrace tracer may see of a runtime process that is entering a container: stdio, its status channel
 /// to the keeper, and the container's own root.
 const ALLOWED_PTRACE_FINDINGS: [&str; 8] = [
-    "program /memfd:berth-keeper (deleted)\n",
+    "program /\n",
     "directory /tmp\n",
     "is /tmp\n",
     "memory of",
@@ -394,17 +394,17 @@ fn proc_self_exe_never_runs_the_runtime_binary() {
             assert!(docker(&line).contains(env!("CARGO_PKG_VERSION")), "{line}");
         }
     }
-    // What runs must be the sealed copy. It waits for its input here, so that the container can inspect it.
+    // What runs must be the read-only view, whose path is the root of its own mount. It waits for its input here, so that the container can inspect it.
     let waiting = "/entry load -i /fifo";
     docker(&format!("run -d --name first {image} {waiting}"));
     docker(&format!("exec -d box {waiting}"));
     for name in ["first", "box"] {
-        let program = until("the runtime's program in the container", TIMEOUT, || {
+        until("the runtime's program in the container", TIMEOUT, || {
             let script = "for p in /proc/[0-9]*; do /bin/busybox readlink $p/exe; done; true";
             let programs = fixture.docker.ok(&["exec", name, "sh", "-c", script]);
-            programs.lines().find(|line| line.contains("berth")).map(str::to_owned)
+            assert!(!programs.contains("berth"), "{name}: {programs}");
+            programs.lines().any(|line| line == "/").then_some(())
         });
-        assert!(program.starts_with("/memfd:"), "{name}: {program}");
     }
     docker("rm -f box first builder");
     docker("rmi self");
@@ -412,7 +412,7 @@ fn proc_self_exe_never_runs_the_runtime_binary() {
 }
 
 #[test]
-fn the_runtime_runs_from_a_sealed_copy() {
+fn the_runtime_runs_from_a_read_only_view() {
     if skip_on_reference("inspects Berth's own processes") {
         return;
     }
@@ -423,9 +423,10 @@ fn the_runtime_runs_from_a_sealed_copy() {
     let pid = fixture.docker.ok(&["inspect", "-f", "{{.State.Pid}}", "box"]);
     let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap();
     let keeper = status.lines().find_map(|line| line.strip_prefix("PPid:\t")).unwrap();
-    let program = fs::read_link(format!("/proc/{keeper}/exe")).unwrap();
-    assert!(program.to_string_lossy().starts_with("/memfd:"), "{program:?}");
-    // The keeper runs from a sealed memfd, so not even root can overwrite its executable.
+    // Not even root can change the keeper's executable through this path.
+    let program = fs::File::open(format!("/proc/{keeper}/exe")).unwrap();
+    let changed = program.set_permissions(program.metadata().unwrap().permissions());
+    assert_eq!(changed.unwrap_err().kind(), std::io::ErrorKind::ReadOnlyFilesystem);
     let opened = fs::File::options().write(true).open(format!("/proc/{keeper}/exe"));
     assert!(opened.is_err(), "the keeper's program can be opened for writing");
     // The container cannot see the keeper, which is in another PID namespace.

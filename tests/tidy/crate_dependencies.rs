@@ -106,13 +106,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("berth-plan", &["berth-wire"]),
     (
         "berth-exec",
-        &[
-            "berth-test-hooks",
-            "berth-linux",
-            "berth-plan",
-            "berth-spawn",
-            "berth-wire",
-        ],
+        &["berth-linux", "berth-plan", "berth-spawn", "berth-wire"],
     ),
     ("berth-volumes", &["berth-test-hooks", "berth-futures", "berth-wire"]),
     ("berth-images", &["berth-archive", "berth-upgrade", "berth-wire"]),
@@ -161,7 +155,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("berth-cluster-model", &["berth-plan", "berth-upgrade", "berth-wire"]),
     (
         "berth-cluster-sim",
-        &["berth-cluster-model", "berth-store", "berth-wire"],
+        &["berth-cluster-model", "berth-futures", "berth-store", "berth-wire"],
     ),
     (
         "berth-cluster",

@@ -15,7 +15,6 @@ pub(crate) fn read() -> Hooks {
         journal_bytes: parse("BERTH_TEST_JOURNAL_BYTES"),
         move_monitor: parse("BERTH_TEST_MOVE_MONITOR_MS").map(Duration::from_millis),
         pause_dir: parse("BERTH_TEST_PAUSE_DIR"),
-        sealed_copy: parse("BERTH_TEST_SEALED_COPY"),
         segment_bytes: parse("BERTH_TEST_SEGMENT_BYTES"),
         usage_interval: parse("BERTH_TEST_USAGE_INTERVAL_MS").map(Duration::from_millis),
     }

@@ -38,8 +38,6 @@ pub struct Hooks {
     pub move_monitor: Option<Duration>,
     /// The directory whose files hold moves, backups and restores at named points.
     pub pause_dir: Option<PathBuf>,
-    /// A sealed copy of the binary, which the keepers of all engines share.
-    pub sealed_copy: Option<PathBuf>,
     /// A smaller size of the WAL's segments.
     pub segment_bytes: Option<u64>,
     /// How often a host measures its usage.

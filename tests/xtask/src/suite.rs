@@ -12,7 +12,6 @@ mod schedule;
 mod selection;
 
 use std::ffi::OsString;
-use std::os::fd::AsRawFd as _;
 use std::path::{Path, PathBuf};
 use std::time::Instant;
 use std::{env, fs, thread};
@@ -57,9 +56,7 @@ pub(crate) fn run(selection: &TestSelection) -> anyhow::Result<()> {
 
     let binary = target.join(CARGO_PROFILE).join("berth");
     rewrite_for_fast_startup(&binary)?;
-    let sealed = sandbox::copy_to_sealed_memfd(&binary)?;
     let shared = runner::RunContext {
-        sealed_copy: format!("/proc/{}/fd/{}", std::process::id(), sealed.as_raw_fd()),
         cache: logs.join("cache"),
         path: search_path()?,
         logs: logs.clone(),

@@ -568,10 +568,14 @@ impl Router {
         let mut requests = JoinSet::new();
         for host in self.hosts().into_iter().filter(|host| is_selected(&host.id)) {
             let router = Arc::clone(self);
-            let target = target.to_owned();
+            let is_local = host.id == router.identity.id;
+            let target = if is_local {
+                target.to_owned()
+            } else {
+                without_creating_images(target)
+            };
             requests.spawn(async move {
                 let request = router.engines.get(&host.id, &target, limit);
-                let is_local = host.id == router.identity.id;
                 let limit = if is_local { LOCAL_TIMEOUT } else { limit };
                 let response = timeout(limit, request).await;
                 let response = response.unwrap_or_else(|_| Err(ClusterError::unavailable("request timed out")));
@@ -586,5 +590,15 @@ impl Router {
         let mut responses = requests.join_all().await;
         responses.sort_by_key(|(host, _)| (host.id != self.identity.id, host.name.clone()));
         responses
+    }
+}
+
+/// Keeps a list of images from creating the built-in one, which would take another host longer than it may.
+fn without_creating_images(target: &str) -> String {
+    let (path, query) = target.split_once('?').unwrap_or((target, ""));
+    if path.ends_with("/images/json") {
+        format!("{path}?existing=1&{query}")
+    } else {
+        target.to_owned()
     }
 }

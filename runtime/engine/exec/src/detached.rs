@@ -22,7 +22,7 @@ use serde::Serialize;
 use crate::error::ExecError;
 use crate::launch::cgroups::keeper_cgroups;
 use crate::launch::keeper_process::SocketDirectory;
-use crate::sealed_program::SealedProgram;
+use crate::program_view::ProgramView;
 use crate::{channel, confine, host, sys};
 
 /// Twice the tunnel's message with 127 peers. A larger one closes the connection.
@@ -48,8 +48,6 @@ pub(crate) struct Kind {
     pub(crate) argument: &'static str,
     /// The socket in the run directory.
     pub(crate) socket: &'static str,
-    /// See [`SealedProgram::record_user`].
-    pub(crate) record: &'static str,
 }
 
 /// One engine's processes of one kind.
@@ -85,8 +83,7 @@ impl Family<'_> {
             .ok_or(io::Error::from(Errno::CONNREFUSED))
             .map_err(failed())?;
 
-        // A process that ran from the file itself would keep an upgrade from overwriting it.
-        let program = SealedProgram::open(self.executable, self.run_dir).map_err(failed())?;
+        let program = ProgramView::open(self.executable).map_err(failed())?;
         let mut child = Command::new(program.path())
             .arg0(OsStr::from_bytes(name.to_bytes()))
             .args([self.kind.argument, self.bridge])
@@ -97,7 +94,6 @@ impl Family<'_> {
             .stderr(Stdio::null())
             .spawn()
             .map_err(failed())?;
-        program.record_user(self.kind.record, child.id());
 
         let moved = keeper_cgroups(self.cgroup_parent).and_then(|groups| {
             groups

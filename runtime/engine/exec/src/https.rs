@@ -21,7 +21,7 @@ use rustix::fs::{MemfdFlags, memfd_create};
 use crate::detached::{Family, Handle, MAX_MESSAGE_BYTES, Process};
 use crate::error::ExecError;
 use crate::nft::Egress;
-use crate::sealed_program::is_copy_of;
+use crate::program_view::is_copy_of;
 use listeners::Listeners;
 use protocol::{DRAIN_SIGNAL, MAX_REPORT_BYTES, MAX_TABLE_BYTES, PROXY, Request, Status, VERSION};
 pub use server::{Handler, run};
@@ -190,7 +190,6 @@ impl Supervisor {
         }
         family.stop_all()?;
         family.remove_file(NEW_SOCKET)?;
-        family.remove_file(PROXY.record)?;
         self.egress.remove()?;
         self.is_removed = true;
         Ok(())

@@ -40,8 +40,8 @@ pub mod tunnel;
 // IPC between the daemon and the keeper.
 mod channel;
 mod memfd;
+mod program_view;
 mod protocol;
-mod sealed_program;
 
 // The keeper and the code that sets up a container's first process.
 mod in_root;

@@ -28,12 +28,6 @@ pub(crate) fn seal(file: &File) -> io::Result<()> {
     }
 }
 
-/// Whether a file has the seals that [`seal`] adds.
-pub(crate) fn is_sealed(file: &File) -> bool {
-    rustix::fs::fcntl_get_seals(file)
-        .is_ok_and(|seals| seals.contains(BASE_SEALS) && seals.intersects(SealFlags::WRITE | SealFlags::FUTURE_WRITE))
-}
-
 fn seal_writes(file: &File) -> io::Result<()> {
     let started = Instant::now();
     loop {
@@ -59,9 +53,7 @@ mod tests {
             let flags = MemfdFlags::CLOEXEC | MemfdFlags::ALLOW_SEALING;
             let mut file = File::from(memfd_create("sealed", flags).unwrap());
             file.write_all(b"as it is").unwrap();
-            assert!(!is_sealed(&file));
             seal(&file).unwrap();
-            assert!(is_sealed(&file));
             file.rewind().unwrap();
             let path = format!("/proc/self/fd/{}", file.as_raw_fd());
             let mut again = File::options().read(true).write(true).open(path).unwrap();

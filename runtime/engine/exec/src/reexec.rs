@@ -18,7 +18,7 @@ use crate::sys::{self, CStringArray};
 /// The argument after `__keeper` that makes the binary run as a container setup process.
 const SETUP_PROCESS_ARG: &str = "__stage";
 
-/// Path of the running executable. In the keeper, this is a sealed memfd copy of the binary.
+/// Path of the running executable. In the keeper, this is a read-only view of the binary.
 const SELF_EXE: &std::ffi::CStr = c"/proc/self/exe";
 
 /// Descriptor number at which the re-executed process finds its launch plan. The plan's other descriptors follow it.

@@ -185,12 +185,15 @@ impl Host {
     /// Restarts from a new file with this executable and `suffix`.
     fn reinstall(&mut self, suffix: &str) {
         self.config.executable = self.config.run_dir.join("installed");
+        drop(fs::remove_file(&self.config.executable));
         let mut file = File::create(&self.config.executable).unwrap();
         io::copy(
             &mut File::open("/proc/self/exe").unwrap().chain(suffix.as_bytes()),
             &mut file,
         )
         .unwrap();
+        file.set_permissions(fs::Permissions::from_mode(0o755)).unwrap();
+        drop(file);
         self.restart();
     }
 

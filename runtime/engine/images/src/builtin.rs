@@ -124,6 +124,18 @@ impl ImageStore {
         }
     }
 
+    /// How many images [`ImageStore::list`] would return, without creating the built-in one.
+    ///
+    /// # Errors
+    /// Fails in the same cases as [`ImageStore::list`].
+    pub fn count(&self) -> Result<usize, ImageError> {
+        let is_pending = self.builtin.as_ref().is_some_and(|builtin| {
+            let is_built = builtin.is_built.lock().unwrap_or_else(PoisonError::into_inner);
+            !*is_built && self.image_by_name(&builtin.name).is_none()
+        });
+        Ok(self.list_existing()?.len() + usize::from(is_pending))
+    }
+
     /// Lists the untagged built-in images of earlier executables; each upgrade leaves one.
     ///
     /// # Errors

@@ -51,9 +51,6 @@ pub(super) struct RunContext {
     pub(super) cache: PathBuf,
     /// The `PATH` environment variable for test processes.
     pub(super) path: std::ffi::OsString,
-    /// The path of the sealed memfd copy of the berth binary that all tests share; see
-    /// [`sandbox::copy_to_sealed_memfd`].
-    pub(super) sealed_copy: String,
     /// Puts the binary of `BERTH_PACKAGES` in the place of the test build.
     pub(super) packaged_binary: Option<sandbox::BindMount>,
 }
@@ -134,9 +131,6 @@ fn spawn_test(test: &Test, group: SchedulingGroup, shared: &RunContext) -> anyho
     command.env("BERTH_TEST_CACHE", &shared.cache).env("PATH", &shared.path);
     if !schedule::is_in_section("built-in image", test) && !crate::is_full_run() {
         command.env("BERTH_TEST_BUILTIN_PROGRAM", STAND_IN_BINARY);
-    }
-    if !schedule::is_in_section("own copy", test) {
-        command.env("BERTH_TEST_SEALED_COPY", &shared.sealed_copy);
     }
     if !schedule::is_in_section("defaults", test) && !crate::is_full_run() {
         command.envs(TEST_ONLY_ENV_VARS).env("TMPDIR", sandbox::TMPFS_DIR);

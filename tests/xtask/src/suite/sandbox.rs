@@ -1,16 +1,13 @@
 //! Per-test namespaces. A test's interfaces, nftables tables, network settings and mounts are destroyed with them.
 
-use std::fs::File;
 use std::io::Write as _;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 use std::{fs, thread};
 
 use anyhow::{Context, anyhow, ensure};
-use nix::fcntl::{FcntlArg, SealFlag, fcntl};
 use nix::mount::{MsFlags, mount};
 use nix::sched::{CloneFlags, unshare};
-use nix::sys::memfd::{MFdFlags, memfd_create};
 
 use crate::servers;
 
@@ -25,19 +22,6 @@ pub(super) const TMPFS_DIR: &str = "/run/lock";
 /// `ip` commands that set up loopback. Without an address other than 127.0.0.1, libc resolves no names to
 /// IPv4 addresses.
 const LOOPBACK_SETUP: &str = "link set lo up\naddress add 127.0.0.2/8 dev lo\n";
-
-/// Copies the binary into a sealed memfd that all tests share. Otherwise each engine would create its own
-/// copy to run its keeper from.
-pub(super) fn copy_to_sealed_memfd(program: &Path) -> anyhow::Result<File> {
-    let mut copy = File::from(memfd_create(
-        "berth-keeper",
-        MFdFlags::MFD_CLOEXEC | MFdFlags::MFD_ALLOW_SEALING,
-    )?);
-    std::io::copy(&mut File::open(program)?, &mut copy)?;
-    let seals = SealFlag::F_SEAL_SHRINK | SealFlag::F_SEAL_GROW | SealFlag::F_SEAL_SEAL | SealFlag::F_SEAL_FUTURE_WRITE;
-    fcntl(&copy, FcntlArg::F_ADD_SEALS(seals))?;
-    Ok(copy)
-}
 
 /// Runs `work` on a thread in a private mount namespace, plus the namespaces in `extra_flags`.
 fn run_in_new_namespaces<T: Send>(

@@ -204,9 +204,10 @@ impl Engine<'_> {
         self.delete(&format!("/containers/{id}?force=1&v={with_volumes}")).await
     }
 
-    /// Lists images, including intermediate ones if `all` is set.
+    /// Lists images, including intermediate ones if `all` is set. A host that has not used the built-in image does not
+    /// create it for this, since it is a copy of the binary.
     pub(crate) async fn images(self, all: bool) -> Result<Vec<ImageSummary>, ClusterError> {
-        self.get(&format!("/images/json?all={}", u8::from(all)))
+        self.get(&format!("/images/json?all={}&existing=1", u8::from(all)))
             .await
             .map(Option::unwrap_or_default)
     }

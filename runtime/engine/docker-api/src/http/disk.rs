@@ -14,7 +14,7 @@ use crate::error::Failure;
 
 pub(crate) async fn usage(api: &Arc<Api>) -> ApiResult {
     let containers = api.engine.containers().list().await?;
-    let images = api.engine.images().list().await?;
+    let images = api.engine.images().list_existing().await?;
     let names = api.engine.images().ids_by_name().await?;
     let images = image_usage(&images, &containers);
 

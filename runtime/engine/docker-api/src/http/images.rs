@@ -28,7 +28,11 @@ pub(crate) async fn list(api: &Arc<Api>, params: &Params) -> ApiResult {
     filters.check_flag("dangling")?;
     let pattern = params.get("filter").filter(|pattern| !pattern.is_empty());
 
-    let mut images = api.engine.images().list().await?;
+    let mut images = if params.get("existing").is_some() {
+        api.engine.images().list_existing().await?
+    } else {
+        api.engine.images().list().await?
+    };
     images.sort_by_key(|image| std::cmp::Reverse(creation_time(image)));
     let since = reference_time_filter(&filters, "since", &images)?;
     let before = reference_time_filter(&filters, "before", &images)?;

@@ -9,7 +9,6 @@ use rustix::process::Signal;
 use serde::{Deserialize, Serialize};
 
 use crate::detached::Kind;
-use crate::sealed_program::HTTPS_RECORD;
 
 /// A daemon sends no table to a process of another version. Raise it also for a table that older processes misread.
 pub(super) const VERSION: u32 = 1;
@@ -19,7 +18,6 @@ pub(super) const PROXY: Kind = Kind {
     name: c"berth-https",
     argument: super::HTTPS_ARG,
     socket: "https.sock",
-    record: HTTPS_RECORD,
 };
 
 /// Makes a process stop accepting, finish its connections and exit. Unlike a request, it needs no socket.

@@ -1,4 +1,4 @@
-//! Connects to the running keeper, or starts one from a sealed memfd copy of the executable.
+//! Connects to the running keeper, or starts one from a read-only view of the executable.
 
 use std::ffi::OsStr;
 use std::fs::{self, File};
@@ -22,8 +22,8 @@ use crate::error::ExecError;
 use crate::host;
 use crate::keeper::PROCESS_NAME;
 use crate::keeper_discovery::{RunningKeeper, SOCKET_NAME};
+use crate::program_view::ProgramView;
 use crate::protocol::ContainerRecord;
-use crate::sealed_program::{KEEPER_RECORD, SealedProgram};
 
 /// The command-line argument that makes the executable run as the keeper.
 const KEEPER_ARG: &str = "__keeper";
@@ -114,8 +114,7 @@ impl KeeperProcess {
         let executable = &config.executable;
         self.reap();
         let listener = socket_dir.listen()?;
-        let program =
-            SealedProgram::open(executable, &config.run_dir).map_err(ExecError::path("copying", executable))?;
+        let program = ProgramView::open(executable).map_err(ExecError::path("mounting", executable))?;
         let child = Command::new(program.path())
             .arg0(OsStr::from_bytes(PROCESS_NAME.to_bytes()))
             .arg(KEEPER_ARG)
@@ -126,7 +125,6 @@ impl KeeperProcess {
             .stderr(Stdio::null())
             .spawn()
             .map_err(ExecError::path("starting the keeper from", executable))?;
-        program.record_user(KEEPER_RECORD, child.id());
         self.child = Some(child);
         // Connect right away: the socket was already listening before the keeper was spawned.
         socket_dir.connect()?.ok_or(ExecError::KeeperGone)

@@ -7,7 +7,6 @@ use serde::{Deserialize, Serialize};
 
 use super::key::Key;
 use crate::detached::Kind;
-use crate::sealed_program::TUNNEL_RECORD;
 
 /// An engine replaces a process of another version, which interrupts traffic for a moment. Raise it also for a
 /// fix that running processes must get.
@@ -18,7 +17,6 @@ pub(super) const TUNNEL: Kind = Kind {
     name: c"berth-tunnel",
     argument: "__tunnel",
     socket: "tunnel.sock",
-    record: TUNNEL_RECORD,
 };
 
 /// Keeps NAT mappings open while `berth` is down and sends no probes.

@@ -719,10 +719,7 @@ fn dead_keeper_is_replaced(world: &LaunchFixture) {
     let status = fs::read_to_string(format!("/proc/{}/status", started.pid)).unwrap();
     let parent = status.lines().find_map(|line| line.strip_prefix("PPid:\t")).unwrap();
     let program = fs::read_link(format!("/proc/{parent}/exe")).unwrap();
-    assert!(
-        program.to_string_lossy().starts_with("/memfd:berth-keeper"),
-        "{program:?}"
-    );
+    assert_eq!(program.as_os_str(), "/", "the root of a mount of its own");
     assert_eq!(fs::read(format!("/proc/{parent}/environ")).unwrap(), b"");
     let pid = nix::unistd::Pid::from_raw(parent.parse().unwrap());
     nix::sys::signal::kill(pid, nix::sys::signal::Signal::SIGKILL).unwrap();

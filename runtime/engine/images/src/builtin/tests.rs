@@ -22,8 +22,10 @@ fn built_lazily_once_per_executable() {
     fs::copy(std::env::current_exe().unwrap(), &executable).unwrap();
     let store = open_store_with_builtin(dir.path(), &executable);
     assert!(matches!(store.resolve("other"), Err(ImageError::NotFound(_))));
+    assert_eq!(store.count().unwrap(), 1);
     assert_eq!(fs::read_dir(dir.path().join("images/configs")).unwrap().count(), 0);
     let first = store.resolve("berth/hello").unwrap();
+    assert_eq!(store.count().unwrap(), 1);
     assert_eq!(first.names, [IMAGE_NAME]);
     assert_eq!(first.config.cmd.as_ref().unwrap().0, ["/bin/berth", "__hello"]);
     assert!(first.config.exposed_ports.contains_key("80/tcp"));

@@ -30,7 +30,7 @@ impl Actions {
     }
 
     pub(crate) async fn image_count(&self) -> Result<usize, Failure> {
-        Ok(self.with_image_store(ImageStore::list).await?.len())
+        self.with_image_store(ImageStore::count).await
     }
 
     /// Resolves an image reference.

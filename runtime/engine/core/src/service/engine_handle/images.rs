@@ -53,6 +53,14 @@ impl Images<'_> {
         self.0.actions.with_image_store(ImageStore::list).await
     }
 
+    /// Like [`Self::list`], but does not first create the built-in image.
+    ///
+    /// # Errors
+    /// If the engine is shutting down.
+    pub async fn list_existing(self) -> Result<Vec<Image>, Failure> {
+        self.0.actions.with_image_store(ImageStore::list_existing).await
+    }
+
     /// Finds an image by name, ID or ID prefix.
     ///
     /// # Errors
