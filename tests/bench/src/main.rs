@@ -10,6 +10,7 @@ mod clients;
 mod cluster;
 mod cluster_growth;
 mod cluster_run;
+mod commands;
 mod compose;
 mod container_keys;
 mod containers;

@@ -32,7 +32,8 @@ const SUBNET: &str = "10.238.0.0/16";
 const NETWORK_ADDRESS_POOL: &str = "base=10.240.0.0/14,size=24";
 
 /// The benchmarks that can be run individually.
-pub(crate) const BENCHMARK_NAMES: [&str; 11] = [
+pub(crate) const BENCHMARK_NAMES: [&str; 12] = [
+    "commands",
     "containers",
     "networks",
     "keys",
@@ -54,6 +55,7 @@ pub(crate) fn run(parts: &[&str]) -> anyhow::Result<()> {
     let show = |rows: Vec<Vec<String>>| print_table(&["metric", "sizes", "small", "middle", "large"], &rows);
     for part in parts {
         match *part {
+            "commands" => crate::commands::measure(&berth)?,
             "containers" => show(measure_container_scaling(&berth)?),
             "networks" => show(vec![measure_network_scaling(&berth)?]),
             "keys" => show(measure_key_scaling(&berth)?),
