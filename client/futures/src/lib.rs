@@ -1,8 +1,12 @@
-//! Spawns Tokio tasks and boxes futures, with little generic code (`docs/adr/0039-less-generic-code.md`).
+//! Spawns Tokio tasks and boxes futures, with little generic code (`docs/adr/0039-less-generic-code.md`). [`pace`] says
+//! when to try again, and [`slack`] when to give up.
 //!
 //! Tokio compiles its whole task machinery for each type of future or closure. Behind a box, all tasks with the same
 //! output type share one copy.
 #![forbid(unsafe_code)]
+
+pub mod pace;
+pub mod slack;
 
 use std::pin::Pin;
 

@@ -4,6 +4,7 @@ use std::io;
 use std::pin::Pin;
 use std::time::Duration;
 
+use berth_futures::slack::patient_timeout_at;
 use berth_wire::docker::{Frame, FrameDecoder, Stream};
 use bytes::{Bytes, BytesMut};
 use http::Response;
@@ -13,7 +14,7 @@ use hyper::upgrade::Upgraded;
 use hyper_util::rt::TokioIo;
 use serde::de::DeserializeOwned;
 use tokio::io::{AsyncReadExt, AsyncWrite, ReadHalf, WriteHalf};
-use tokio::time::{Instant, timeout_at};
+use tokio::time::Instant;
 
 /// Read buffer size for an attached stream.
 const READ_SIZE: usize = 32 * 1024;
@@ -180,7 +181,7 @@ impl LineStream {
             // The wait begins at the first call, so that cancelling and calling again does not extend the timeout.
             let since = *self.waiting_since.get_or_insert_with(Instant::now);
             let chunk = match idle_timeout {
-                Some(limit) => timeout_at(since + limit, next_chunk(&mut self.body)).await?,
+                Some(limit) => patient_timeout_at(since + limit, next_chunk(&mut self.body)).await?,
                 None => next_chunk(&mut self.body).await,
             };
             self.waiting_since = None;

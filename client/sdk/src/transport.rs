@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use berth_futures::boxed;
+use berth_futures::slack::patient_timeout_at;
 use berth_upgrade::clients::needs_same_release;
 use bytes::Bytes;
 use http::header::{self, HeaderName, HeaderValue};
@@ -19,7 +20,7 @@ use hyper_util::rt::TokioIo;
 use rustix::net::sockopt;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpStream, UnixStream};
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use crate::endpoints::Endpoint;
 use crate::error::SdkError;
@@ -377,10 +378,10 @@ impl Transport {
 
     /// Waits for the response headers, with an optional timeout.
     async fn with_timeout<A>(&self, limit: Option<Duration>, reply: impl Future<Output = A>) -> Result<A, SdkError> {
-        let Some(limit) = limit else {
+        let Some((limit, deadline)) = limit.and_then(|limit| Some((limit, Instant::now().checked_add(limit)?))) else {
             return Ok(reply.await);
         };
-        let result = timeout(limit, reply).await;
+        let result = patient_timeout_at(deadline, reply).await;
         result.map_err(|_| SdkError::TimedOut {
             endpoint: self.endpoint.clone(),
             seconds: limit.as_secs(),

@@ -50,6 +50,7 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use berth_futures::pace::Backoff;
 use berth_sdk::{EtcdClient, SdkError};
 use berth_wire::registration::{Registration, Registrations};
 use tokio::sync::{oneshot, watch};
@@ -226,14 +227,14 @@ struct StoreUnavailable(SdkError);
 
 /// The backoff between sync rounds while the store is unreachable. An outage is logged once, and so is its end.
 struct Retries {
-    backoff: Duration,
+    backoff: Backoff,
     is_unreachable: bool,
 }
 
 impl Retries {
     fn new() -> Self {
         Self {
-            backoff: INITIAL_BACKOFF,
+            backoff: Backoff::new(INITIAL_BACKOFF, MAX_BACKOFF),
             is_unreachable: false,
         }
     }
@@ -255,9 +256,8 @@ impl Retries {
             );
         }
 
-        let delay = self.backoff;
-        self.backoff = (delay * 2).min(MAX_BACKOFF).min(refresh_interval);
-        delay
+        self.backoff.set_longest(MAX_BACKOFF.min(refresh_interval));
+        self.backoff.next_delay()
     }
 }
 

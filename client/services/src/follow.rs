@@ -17,6 +17,7 @@ mod watches;
 use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use berth_futures::pace::Backoff;
 use berth_sdk::{EtcdClient, Failures, KeysCall, SdkError};
 use berth_wire::etcd::Node;
 use berth_wire::message;
@@ -34,11 +35,8 @@ pub const RELIST_INTERVAL: Duration = Duration::from_secs(30);
 /// below the server's one-minute idle timeout.
 pub const IDLE_CONNECTION_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Initial retry delay while the store is unreachable; doubles up to [`MAX_BACKOFF`].
-const INITIAL_BACKOFF: Duration = Duration::from_millis(100);
-
-/// Maximum retry delay, which limits how late changes are noticed after the store recovers.
-const MAX_BACKOFF: Duration = Duration::from_secs(2);
+/// While the store is unreachable. The longest delay limits how late changes are noticed after it recovers.
+const STORE_BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(2));
 
 /// Values by key, sorted by key.
 pub type KeyValueMap = BTreeMap<String, String>;
@@ -65,7 +63,8 @@ pub fn time_until_aligned_tick(period: Duration) -> Duration {
 /// Exponential backoff for store requests. Logs once when the store becomes unreachable and once when it recovers.
 #[derive(Debug, Default)]
 pub struct StoreBackoff {
-    delay: Option<Duration>,
+    /// `None` while the store responds.
+    outage: Option<Backoff>,
     /// Callback that logs store outages; `None` if they are logged elsewhere.
     log: Option<fn(Message)>,
 }
@@ -75,7 +74,7 @@ impl StoreBackoff {
     #[must_use]
     pub fn with_logger(log: fn(Message)) -> Self {
         Self {
-            delay: None,
+            outage: None,
             log: Some(log),
         }
     }
@@ -87,12 +86,10 @@ impl StoreBackoff {
 
     /// Sleeps before the next retry like `wait`, but takes the cause of the failure as a message instead of an error.
     pub async fn wait_with_reason(&mut self, impact: &str, reason: &Message) {
-        let delay = self.delay.unwrap_or_else(|| {
+        if self.outage.is_none() {
             self.log(message!("{impact} until the store is back: {}", reason));
-            INITIAL_BACKOFF
-        });
-        self.delay = Some((delay * 2).min(MAX_BACKOFF));
-        sleep(delay).await;
+        }
+        self.outage.get_or_insert(STORE_BACKOFF).wait().await;
     }
 
     /// Like `wait`, but returns non-retryable errors, such as a rejected request or a certificate error.
@@ -106,7 +103,7 @@ impl StoreBackoff {
 
     /// Resets the backoff after a successful request.
     pub fn reset(&mut self) {
-        if self.delay.take().is_some() {
+        if self.outage.take().is_some() {
             self.log("the store is back".into());
         }
     }

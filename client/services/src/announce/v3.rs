@@ -12,6 +12,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use berth_futures::boxed;
+use berth_futures::pace::Backoff;
 use berth_sdk::V3Error;
 use berth_wire::maps::CollectMap as _;
 use berth_wire::registration::{Registration, Registrations};
@@ -112,15 +113,15 @@ impl V3Reconciler {
         while updates.changed().await.is_ok() {
             let desired = updates.borrow_and_update().clone();
             let received_at = Instant::now();
-            let mut backoff = INITIAL_BACKOFF;
+            let mut backoff = Backoff::new(INITIAL_BACKOFF, self.period);
             // Lease renewals are triggered by periodic updates. Treat a renewal as due after half the period,
             // so that a slightly early update does not skip it.
             while let Err(error) = self.reconcile(&desired, self.period / 2).await
                 && error.may_pass()
             {
-                sleep(backoff).await;
-                backoff *= 2;
-                if received_at.elapsed() + backoff > self.period || !matches!(updates.has_changed(), Ok(false)) {
+                let delay = backoff.next_delay();
+                sleep(delay).await;
+                if received_at.elapsed() + 2 * delay > self.period || !matches!(updates.has_changed(), Ok(false)) {
                     break;
                 }
             }

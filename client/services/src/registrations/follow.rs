@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::time::{Duration, Instant, SystemTime};
 
+use berth_futures::pace::Backoff;
 use berth_sdk::{EngineClient, EtcdClient, Failures, GetOptions, KeysCall, SdkError};
 use berth_wire::etcd::Node;
 use tokio::time::sleep;
@@ -186,7 +187,7 @@ pub async fn load_earlier_deletions(store: &EtcdClient, services: &SharedService
 }
 
 async fn follow_directory(part: WatchedDirectory, store: &EtcdClient, services: &SharedServiceCache) {
-    let mut backoff = INITIAL_BACKOFF;
+    let mut backoff = Backoff::new(INITIAL_BACKOFF, MAX_BACKOFF);
     let mut is_unavailable = false;
     let mut position = None;
     loop {
@@ -196,7 +197,8 @@ async fn follow_directory(part: WatchedDirectory, store: &EtcdClient, services: 
                 let is_reopened = apply_feed(part, services, feed, &mut position).await.is_some();
                 // Keep backing off if the feed opens but fails right away.
                 if is_reopened || opened.elapsed() > MAX_BACKOFF {
-                    (backoff, is_unavailable) = (INITIAL_BACKOFF, false);
+                    backoff.reset();
+                    is_unavailable = false;
                     continue;
                 }
             }
@@ -209,8 +211,7 @@ async fn follow_directory(part: WatchedDirectory, store: &EtcdClient, services: 
                 }
             }
         }
-        sleep(backoff).await;
-        backoff = (backoff * 2).min(MAX_BACKOFF);
+        backoff.wait().await;
     }
 }
 

@@ -169,7 +169,9 @@ pub(crate) struct JoinedHost {
     pub(crate) secret_keys: Arc<SecretKeys>,
     /// The result of the last comparison of clocks.
     wrong_clocks: watch::Sender<WrongClocks>,
-    cached_hosts: tokio::sync::Mutex<Option<reach::ProbedHosts>>,
+    cached_hosts: reach::ProbeCache,
+    /// Apart, so that no command waits behind probes that take turns.
+    cached_hosts_of_background: reach::ProbeCache,
     pub(crate) access: watch::Sender<access::AccessStatus>,
     pub(crate) agent: Arc<AgentState>,
     pub(crate) router: Arc<Router>,
@@ -576,14 +578,14 @@ impl Cluster {
         agents.spawn(boxed(crate::membership::announce_member::run(
             Arc::clone(&joined.identity),
             Arc::clone(&joined.store),
-            Arc::clone(&joined.transport),
+            joined.transport.background(),
         )));
 
         // The cluster network and the HTTPS proxy.
         let agent_state = Arc::clone(&joined.agent);
         let is_view_current = move || agent_state.current_view().is_some();
         agents.spawn(boxed(
-            Arc::clone(&joined.network).run(is_view_current, Arc::clone(&joined.transport)),
+            Arc::clone(&joined.network).run(is_view_current, joined.transport.background()),
         ));
         agents.spawn(boxed(agent::tasks::endpoints::expire_held_addresses(Arc::clone(
             &joined.agent,
@@ -776,7 +778,8 @@ impl Cluster {
                 self.settings.metrics_address,
             )),
             wrong_clocks: watch::Sender::default(),
-            cached_hosts: tokio::sync::Mutex::default(),
+            cached_hosts: reach::ProbeCache::default(),
+            cached_hosts_of_background: reach::ProbeCache::default(),
             access: watch::Sender::default(),
             router: Arc::new(Router::new(Arc::clone(&agent), Arc::clone(&network))),
             network,

@@ -13,6 +13,7 @@ use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use berth_cluster_model::keys;
+use berth_futures::pace::Backoff;
 use berth_sdk::{EtcdClient, KeysCall};
 use berth_services::follow::index_from_not_found_error;
 use berth_wire::cluster::DIRECTORY;
@@ -33,7 +34,8 @@ const SYNC_TIMEOUT: Duration = Duration::from_secs(3);
 pub(crate) const QUORUM_TIMEOUT: Duration = Duration::from_secs(5);
 /// A quorum read slower than this suggests that the host is partitioned.
 const QUORUM_PROBE_TIMEOUT: Duration = Duration::from_millis(250);
-const RETRY_INTERVAL: Duration = Duration::from_millis(100);
+/// Between attempts of a quorum read that must succeed in the end.
+const READ_BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(1));
 
 /// The error for a write whose conditions have failed.
 pub(crate) fn change_rejected_error() -> ClusterError {
@@ -187,9 +189,10 @@ impl ClusterStore {
             let view = self.snapshot();
             view.is_synced && !view.hosts.contains_key(id)
         };
+        let mut backoff = READ_BACKOFF;
         while hosts.wait_for(is_missing).await.is_ok() && self.has_host(id).await.unwrap_or(false) {
             // Keep waiting: the host was not removed, but joined so recently that the cached cluster state lacks it.
-            tokio::time::sleep(RETRY_INTERVAL).await;
+            backoff.wait().await;
         }
     }
 
@@ -197,12 +200,13 @@ impl ClusterStore {
     /// that recent. Keeps retrying during a network partition.
     pub(crate) async fn sync_cached_container(&self, id: &ContainerId) {
         let call = get_key(&keys::document_key("containers", id), Consistency::Quorum);
+        let mut backoff = READ_BACKOFF;
         loop {
             let latest = match self.writer.send(&call).await {
                 Ok(response) => response.event.node.nodes.iter().map(|node| node.modified_index).max(),
                 Err(failures) if index_from_not_found_error(&failures).is_some() => None,
                 Err(_) => {
-                    tokio::time::sleep(RETRY_INTERVAL).await;
+                    backoff.wait().await;
                     continue;
                 }
             };
@@ -221,8 +225,9 @@ impl ClusterStore {
 
     /// Waits until the cached cluster state includes every record that a quorum read finds now.
     pub(crate) async fn sync_entire_cache(&self) {
+        let mut backoff = READ_BACKOFF;
         while self.catch_up().await.is_none() {
-            tokio::time::sleep(RETRY_INTERVAL).await;
+            backoff.wait().await;
         }
     }
 

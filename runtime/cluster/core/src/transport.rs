@@ -11,3 +11,4 @@ pub(crate) mod http;
 pub(crate) mod outbound;
 pub(crate) mod relay;
 pub(crate) mod tls;
+mod turns;

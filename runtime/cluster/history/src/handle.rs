@@ -7,16 +7,18 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use berth_futures::spawn_blocking;
 use tokio::sync::Notify;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use crate::days::Days;
-use crate::queue::Queue;
+use crate::queue::{MAX_QUEUED_RECORDS, Queue};
 use crate::record::{LossCause, Page, Query, Record, Span};
 
 /// The pause after a write, in which further records gather for one child process.
 const WRITE_INTERVAL: Duration = Duration::from_secs(2);
 /// The pause after a write that has failed, or found the disk nearly full.
 const RETRY_INTERVAL: Duration = Duration::from_secs(10);
+/// So many records are written without their delay, which leaves the rest of the queue to a burst.
+const MAX_WAITING_RECORDS: usize = MAX_QUEUED_RECORDS / 10;
 
 /// A host's history. Without records or reads it has no process, thread, timer or open file.
 #[derive(Debug)]
@@ -24,6 +26,8 @@ pub struct History {
     days: Arc<tokio::sync::Mutex<Days>>,
     queue: Mutex<Queue>,
     has_queued: Notify,
+    /// When the queue must be written. `None` if it has been since the last record.
+    due: Mutex<Option<Instant>>,
 }
 
 impl History {
@@ -34,12 +38,25 @@ impl History {
             days: Arc::new(tokio::sync::Mutex::new(days)),
             queue: Mutex::default(),
             has_queued: Notify::new(),
+            due: Mutex::default(),
         }
     }
 
     /// Queues a record, or drops it if the queue is full. One that is stored already is not stored again.
     pub fn record(&self, record: Record) {
-        self.queue().push(record);
+        self.record_within(record, Duration::ZERO);
+    }
+
+    /// Like [`Self::record`], but the disk may wait this long for further records. Reads have it at once.
+    pub fn record_within(&self, record: Record, delay: Duration) {
+        let mut queue = self.queue();
+        queue.push(record);
+        let can_wait = queue.records.len() < MAX_WAITING_RECORDS;
+        drop(queue);
+
+        let wanted = Instant::now() + if can_wait { delay } else { Duration::ZERO };
+        let mut due = self.due();
+        *due = Some(due.map_or(wanted, |due| due.min(wanted)));
         self.has_queued.notify_one();
     }
 
@@ -73,7 +90,13 @@ impl History {
                 self.has_queued.notified().await;
                 continue;
             }
+            let due = *self.due();
+            if let Some(due) = due.filter(|due| Instant::now() < *due) {
+                drop(timeout_at(due, self.has_queued.notified()).await);
+                continue;
+            }
 
+            *self.due() = None;
             let outcome = self.write_queue().await;
             if !is_failing && let Err(error) = &outcome {
                 tracing::warn!(reason = %error, "cannot write the history; its entries wait in memory");
@@ -95,6 +118,10 @@ impl History {
     async fn with_days<T: Send + 'static>(&self, work: impl FnOnce(&Days) -> T + Send + 'static) -> io::Result<T> {
         let days = Arc::clone(&self.days).lock_owned().await;
         Ok(spawn_blocking(move || work(&days)).await?)
+    }
+
+    fn due(&self) -> MutexGuard<'_, Option<Instant>> {
+        self.due.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn queue(&self) -> MutexGuard<'_, Queue> {

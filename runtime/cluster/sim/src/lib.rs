@@ -3,6 +3,7 @@
 //!
 //! [`run`] simulates one seed: load with faults, a fault-free recovery period, then final checks. The same
 //! seed gives the same trace. [`run_services`] does the same for Docker's services, and [`run_alerts`] for alerts.
+//! [`run_overload`] gives the calls between hosts a cost.
 
 #![forbid(unsafe_code)]
 
@@ -19,6 +20,7 @@ mod nemesis;
 mod network;
 mod oracle;
 mod overlay;
+mod overload;
 mod process;
 mod run;
 mod services;
@@ -28,5 +30,6 @@ pub use alerts::{AlertBug, run_alerts};
 pub use injected_bug::InjectedBug;
 pub use invariants::Violation;
 pub use overlay::NetworkBug;
+pub use overload::{Pacing, run_overload};
 pub use run::{Options, Outcome, run};
 pub use services::{ServiceBug, ServiceOptions, Workload, run_deploy_alerts, run_services};

@@ -32,7 +32,7 @@ use crate::netlink::route::{self, Link};
 use crate::netlink::{Family, InterfaceMonitor, Message, NetworkError, Socket, is_tunnel_device, sysctl};
 use encryption::Encryption;
 use key::KeyFile;
-pub use probe::ProbeSocket;
+pub use probe::{Arrivals, ProbeSocket};
 pub use server::run;
 #[cfg(any(test, fuzzing))]
 pub(crate) use userspace::fuzz;

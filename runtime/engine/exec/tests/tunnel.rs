@@ -156,7 +156,7 @@ impl Host {
             size: self.network.mtu,
         };
         let start = Instant::now();
-        while !socket.receive().unwrap().contains(&probe) {
+        while !socket.receive().unwrap().replies.contains(&probe) {
             assert!(start.elapsed() < TIMEOUT, "no reply from {peer}: {:?}", self.network);
             socket.send(&[probe]);
             poll(&mut [PollFd::new(&socket, PollFlags::IN)], Some(&PING_INTERVAL)).unwrap();

@@ -4,6 +4,7 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use berth_futures::pace::Backoff;
 use berth_sdk::{EtcdClient, KeysCall, Method, StatusCode};
 use berth_wire::access::CONTAINER_ACCESS_KEY;
 use berth_wire::etcd::Event;
@@ -18,7 +19,7 @@ use crate::response::{KeysError, index_in};
 
 /// How long a new connection waits for the first read of the setting. It then gets 503.
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(5);
-const RETRY_INTERVAL: Duration = Duration::from_millis(250);
+const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_millis(250), Duration::from_secs(2));
 /// A watch that misses two progress reports is reopened.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
 /// How often the headers of an external store are read.
@@ -69,14 +70,17 @@ impl Setting {
 
     /// Keeps the last known value while the store is unreachable. With an external store, access is always on.
     pub(crate) async fn follow(&self, store: &EtcdClient, is_external: bool) {
+        let mut backoff = RETRY_BACKOFF;
         loop {
             if is_external {
                 self.read(store, false).await;
                 self.set(true);
                 sleep(EXTERNAL_POLL_INTERVAL).await;
             } else if self.follow_until_change(store).await.is_none() {
-                self.is_followed.store(false, Ordering::Relaxed);
-                sleep(RETRY_INTERVAL).await;
+                if self.is_followed.swap(false, Ordering::Relaxed) {
+                    backoff.reset();
+                }
+                backoff.wait().await;
             }
         }
     }

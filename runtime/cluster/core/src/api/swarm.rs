@@ -246,7 +246,7 @@ pub(super) async fn keep_copy(State(cluster): State<Arc<Cluster>>) -> ApiResult 
 
 /// Responds with a message, or with null if there is nothing to advise.
 pub(super) async fn get_silence_advice(InCluster(joined): InCluster, headers: HeaderMap) -> ApiResult {
-    let advice = joined.silence_advice().await;
+    let advice = joined.silence_advice(&joined.transport).await;
     if headers
         .get(header::ACCEPT)
         .is_some_and(|kind| kind == "application/json")

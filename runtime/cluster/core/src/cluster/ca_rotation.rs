@@ -26,7 +26,7 @@ use crate::remedies;
 use crate::state::commit::is_conflict;
 use crate::state::view::host_port;
 use crate::transport::http::post_json;
-use crate::transport::tls::{PeerService, is_unknown_ca, peer_has_host_id};
+use crate::transport::tls::{PeerService, PeerTransport, is_unknown_ca, peer_has_host_id};
 
 /// How long a CA rotation step is retried on one host. Long enough for a leader election or a lease expiry.
 const STEP_TIMEOUT: Duration = Duration::from_secs(12);
@@ -234,10 +234,10 @@ async fn send_step(
 
 impl JoinedHost {
     /// Returns recovery advice if a member presents a certificate from an unknown CA.
-    pub(crate) async fn ca_mismatch_advice(&self) -> Option<Message> {
+    pub(crate) async fn ca_mismatch_advice(&self, transport: &Arc<PeerTransport>) -> Option<Message> {
         let own = self.identity.local_config();
         let call = |peer: String| {
-            let transport = Arc::clone(&self.transport);
+            let transport = Arc::clone(transport);
             async move {
                 transport
                     .dial(&peer, PeerService::Joining)

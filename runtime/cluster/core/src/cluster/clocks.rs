@@ -16,6 +16,7 @@ use tokio::time::{Instant, sleep};
 use super::JoinedHost;
 use crate::membership::clock;
 use crate::state::view::{View, host_port};
+use crate::transport::tls::PeerTransport;
 
 /// How often the clocks are compared while all is well. That finds a drift, since a step is noticed at once.
 const DRIFT_INTERVAL: Duration = Duration::from_secs(600);
@@ -35,13 +36,13 @@ struct Sample {
 
 impl JoinedHost {
     /// Compares the clocks now, and names one that may be why this host has no quorum.
-    pub(super) async fn clock_advice(&self) -> Option<Message> {
+    pub(super) async fn clock_advice(&self, transport: &Arc<PeerTransport>) -> Option<Message> {
         if self.is_state_current() {
             return None;
         }
 
         let view = self.last_known_view().await.unwrap_or_default();
-        self.compare_clocks(&self.clock_sample(&view)).await;
+        self.compare_clocks(transport, &self.clock_sample(&view)).await;
         let own = OwnHost {
             id: Some(self.identity.id.clone()),
             name: self.identity.name(),
@@ -73,7 +74,7 @@ impl JoinedHost {
         sample
     }
 
-    async fn compare_clocks(&self, sample: &Sample) {
+    async fn compare_clocks(&self, transport: &Arc<PeerTransport>, sample: &Sample) {
         // This comes first, so that of two equally steady clocks, not each one takes itself for the steadier.
         let own = ClockReading {
             ahead: 0,
@@ -82,7 +83,7 @@ impl JoinedHost {
 
         let mut requests = JoinSet::new();
         for endpoint in sample.ready.union(&sample.absent) {
-            requests.spawn(boxed(clock::read(Arc::clone(&self.transport), endpoint.clone())));
+            requests.spawn(boxed(clock::read(Arc::clone(transport), endpoint.clone())));
         }
         let mut readings = BTreeMap::new();
         readings.extend(requests.join_all().await.into_iter().flatten());
@@ -107,7 +108,7 @@ pub(super) async fn watch(joined: Arc<JoinedHost>) {
         // Other hosts to ask, or a step of this host's clock, are a reason to compare at once.
         let inputs = (sample, clock::steady_since());
         if last_inputs.as_ref() != Some(&inputs) || compared.elapsed() >= interval {
-            joined.compare_clocks(&inputs.0).await;
+            joined.compare_clocks(&joined.transport.background(), &inputs.0).await;
             compared = Instant::now();
         }
         last_inputs = Some(inputs);

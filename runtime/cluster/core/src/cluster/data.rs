@@ -28,7 +28,8 @@ impl JoinedHost {
 
         let agent = self.identity.as_agent();
         let removal = async {
-            while !is_removed(self).await {
+            let transport = self.transport.background();
+            while !is_removed(self, &transport).await {
                 sleep(PROBE_INTERVAL).await;
             }
             self.identity.mark_as_removed();

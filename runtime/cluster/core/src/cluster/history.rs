@@ -15,6 +15,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use berth_cluster_model::problems::is_disk_full;
+use berth_futures::pace::jittered;
 use berth_history::{DAY_SECONDS, Days, Launch, Record};
 use berth_wire::duration;
 use berth_wire::history::{Entry, EntryKind};
@@ -33,6 +34,10 @@ const ISOLATION_TIMEOUT: Duration = Duration::from_secs(7);
 /// start opens few days, and leaves space in the queue.
 const MAX_CATCH_UP_SECONDS: i64 = 7 * DAY_SECONDS;
 const MAX_CAUGHT_UP_ENTRIES: usize = 500;
+/// Every host records the cluster's entries, and each write starts processes. So beyond this many hosts, each further one
+/// lets these entries wait a little longer for the disk. No power cut of a part of the cluster loses one.
+const MAX_HOSTS_WITH_PROMPT_WRITES: u32 = 10;
+const WRITE_DELAY_PER_HOST: Duration = Duration::from_millis(600);
 
 /// Whether the cluster records this host's problems.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -99,8 +104,13 @@ pub(super) async fn follow(cluster: Weak<Cluster>, joined: Arc<JoinedHost>) {
 
     let membership: &HostId = &joined.identity.id;
     let record = |entry| stored.record(Record::new(entry, Some(membership.clone())));
+    let record_shared = |entry| {
+        let further_hosts = joined.transport.hosts().saturating_sub(MAX_HOSTS_WITH_PROMPT_WRITES);
+        let delay = jittered(WRITE_DELAY_PER_HOST * further_hosts);
+        stored.record_within(Record::new(entry, Some(membership.clone())), delay);
+    };
     tokio::join!(
-        follow_state(&joined, &record),
+        follow_state(&joined, &record_shared),
         proxy_errors::run(&joined, &record),
         ContactReporter(contact).run(&joined),
     );

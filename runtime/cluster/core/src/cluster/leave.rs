@@ -322,7 +322,12 @@ impl Cluster {
         let read = || retry(|| joined.store.quorum_view());
         let mut state = match read().await {
             Ok(state) => state,
-            Err(error) => return Err(no_majority_error(&error, Box::pin(joined.clock_advice()).await)),
+            Err(error) => {
+                return Err(no_majority_error(
+                    &error,
+                    Box::pin(joined.clock_advice(&joined.transport)).await,
+                ));
+            }
         };
         let own = joined.identity.local_config();
         // This machine may be a clone without knowing it, so ask at the recorded address.

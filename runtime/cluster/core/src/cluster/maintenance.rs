@@ -71,6 +71,7 @@ pub(super) async fn run(cluster: Weak<Cluster>, joined: Arc<JoinedHost>) {
         let noted_version = note_version(&joined);
         sleep(DEBOUNCE).await;
         last = joined.store.snapshot();
+        joined.transport.note_hosts(last.hosts.len());
 
         let Some(cluster) = cluster.upgrade() else { return };
         if is_cloned_host(&joined).await {

@@ -23,7 +23,7 @@ use crate::membership::join::MEMBERSHIP_PATH;
 use crate::network::NetworkAgent;
 use crate::state::QUORUM_TIMEOUT;
 use crate::transport::http::post_json;
-use crate::transport::tls::PeerService;
+use crate::transport::tls::{PeerService, PeerTransport};
 
 /// A host that has not renewed its lease for this long asks whether it was removed.
 const RENEWAL_TIMEOUT: Duration = LEASE_HEARTBEAT_INTERVAL.saturating_add(Duration::from_secs(1));
@@ -98,6 +98,7 @@ impl Cluster {
 /// Removes the tunnel and tasks of a host that `berth hosts rm` has removed. Its peers have dropped it already, but it
 /// may have lost access to the store before it saw the change.
 pub(super) async fn watch_removal(joined: Arc<JoinedHost>) {
+    let transport = joined.transport.background();
     let mut renewals = joined.heartbeat.renewed.subscribe();
     loop {
         if joined.identity.standing() == Standing::Removed {
@@ -107,7 +108,7 @@ pub(super) async fn watch_removal(joined: Arc<JoinedHost>) {
                 _ = joined.store.wait_for_cached_state(Duration::MAX, has_tasks) => {}
             }
         }
-        if timeout(RENEWAL_TIMEOUT, renewals.changed()).await.is_err() && is_removed(&joined).await {
+        if timeout(RENEWAL_TIMEOUT, renewals.changed()).await.is_err() && is_removed(&joined, &transport).await {
             tracing::warn!("this host was removed from its cluster, and leaves the cluster network");
             joined.identity.mark_as_removed();
             joined.https.on_removed();
@@ -121,9 +122,9 @@ pub(super) async fn watch_removal(joined: Arc<JoinedHost>) {
 }
 
 /// Whether a member confirms, by a quorum read, that this host is not in the cluster.
-pub(super) async fn is_removed(joined: &JoinedHost) -> bool {
+pub(super) async fn is_removed(joined: &JoinedHost, transport: &PeerTransport) -> bool {
     for member in joined.identity.local_config().peers {
-        if let Ok(stream) = joined.transport.dial(&member, PeerService::Joining).await
+        if let Ok(stream) = transport.dial(&member, PeerService::Joining).await
             && let Ok(is_host) = post_json::<bool>(stream, MEMBERSHIP_PATH, &(), QUORUM_TIMEOUT).await
         {
             return !is_host;

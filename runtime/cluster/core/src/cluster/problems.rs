@@ -165,7 +165,7 @@ async fn follow(cluster: &Cluster, voided: watch::Receiver<()>) {
             observer.containers.mark_outdated();
         }
         let had_all_containers = observer.containers.is_complete();
-        boxed(observer.refresh(cluster, joined.as_deref(), Probes::Sent)).await;
+        boxed(observer.refresh(cluster, joined.as_deref(), Probes::InBackground)).await;
         triggers.follow_containers(cluster, observer.needs_containers());
 
         let started = Instant::now();

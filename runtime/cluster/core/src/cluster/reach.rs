@@ -12,7 +12,7 @@ use tokio::time::{Instant, timeout};
 use super::JoinedHost;
 use crate::identity::machine::now_nanos;
 use crate::state::view::{View, host_port};
-use crate::transport::tls::{PeerService, peer_has_host_id};
+use crate::transport::tls::{PeerService, PeerTransport, peer_has_host_id};
 
 /// Age at which the cached cluster state counts as stale: two missed renewals of this host's lease.
 const STALE_AFTER: Duration = Duration::from_secs(2 * LEASE_HEARTBEAT_INTERVAL.as_secs() + 1);
@@ -28,6 +28,8 @@ pub(crate) struct ProbedHosts {
     rows: Vec<HostRow>,
     last_known: Arc<View>,
 }
+
+pub(super) type ProbeCache = tokio::sync::Mutex<Option<ProbedHosts>>;
 
 impl JoinedHost {
     /// Whether hosts can report to the store, and this host sees their reports.
@@ -74,11 +76,31 @@ impl JoinedHost {
 
     /// [`Self::host_rows`] and the last known state, as of a moment ago.
     pub(crate) async fn probed_hosts(&self) -> (Vec<HostRow>, Arc<View>) {
-        let mut cached = self.cached_hosts.lock().await;
+        self.probe_unless_cached(&self.cached_hosts, &self.transport).await
+    }
+
+    /// [`Self::probed_hosts`] for a loop, which can take minutes in an overloaded cluster. `None` as soon as the state is
+    /// current again.
+    pub(super) async fn probed_hosts_in_background(&self) -> Option<(Vec<HostRow>, Arc<View>)> {
+        let transport = self.transport.background();
+        let mut renewals = self.heartbeat.renewed.subscribe();
+        let recovery = async { while renewals.changed().await.is_ok() && !self.is_state_current() {} };
+        tokio::select! {
+            probed = self.probe_unless_cached(&self.cached_hosts_of_background, &transport) => Some(probed),
+            () = recovery => None,
+        }
+    }
+
+    async fn probe_unless_cached(
+        &self,
+        cache: &ProbeCache,
+        transport: &Arc<PeerTransport>,
+    ) -> (Vec<HostRow>, Arc<View>) {
+        let mut cached = cache.lock().await;
         let probed = match cached.take().filter(|probed| probed.time.elapsed() <= PROBE_INTERVAL) {
             Some(recent) => recent,
             None => ProbedHosts {
-                rows: self.host_rows().await,
+                rows: self.host_rows_through(transport).await,
                 last_known: self.last_known_view().await.unwrap_or_default(),
                 time: Instant::now(),
             },
@@ -91,6 +113,10 @@ impl JoinedHost {
     /// Lists all hosts by name. Without a quorum leases do not expire, so other hosts are probed directly,
     /// and this host is shown as down because it cannot renew its lease.
     pub(crate) async fn host_rows(&self) -> Vec<HostRow> {
+        self.host_rows_through(&self.transport).await
+    }
+
+    async fn host_rows_through(&self, transport: &Arc<PeerTransport>) -> Vec<HostRow> {
         self.store.wait_for_initial_sync().await;
         let view = self.store.snapshot();
         let since_renewal = self.heartbeat.renewed.borrow().elapsed();
@@ -105,9 +131,10 @@ impl JoinedHost {
             self.host_rows_of_one_member().await
         };
 
+        transport.note_hosts(rows.len());
         let mut probes = JoinSet::new();
         for mut row in rows {
-            let transport = Arc::clone(&self.transport);
+            let transport = Arc::clone(transport);
             probes.spawn(async move {
                 // Another machine may have the host's address by now, so its certificate must match.
                 let address = host_port(&row.host.address, row.host.port);

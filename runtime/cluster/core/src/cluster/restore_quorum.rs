@@ -158,7 +158,7 @@ impl Cluster {
     /// The IDs of the hosts that respond. The error is an obstacle.
     async fn find_survivors(&self, joined: &JoinedHost, member: &MemberState) -> Result<BTreeSet<HostId>, Message> {
         let (wrong_clock, own, others) = tokio::join!(
-            Box::pin(joined.clock_advice()),
+            Box::pin(joined.clock_advice(&joined.transport)),
             StoreReport::collect(&joined.identity, &joined.store, &*self.store_control, Purpose::Restore),
             ask_other_hosts(joined, &member.hosts),
         );

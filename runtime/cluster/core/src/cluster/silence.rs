@@ -17,6 +17,7 @@ use crate::membership::quorum::saved_epoch;
 use crate::remedies;
 use crate::state::recovery::Epoch;
 use crate::state::view::host_port;
+use crate::transport::tls::PeerTransport;
 
 /// How long a member may take to catch up after its start. After that, it asks the others for a cause.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(10);
@@ -29,14 +30,14 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 impl JoinedHost {
     /// The cause and its remedy, if this host can find one.
-    pub(crate) async fn silence_advice(&self) -> Option<Message> {
+    pub(crate) async fn silence_advice(&self, transport: &Arc<PeerTransport>) -> Option<Message> {
         if self.identity.is_cloned_host() {
             return Some(duplicate_host_message());
         }
 
         let (clock, authority, store, removal) = tokio::join!(
-            Box::pin(self.clock_advice()),
-            self.ca_mismatch_advice(),
+            Box::pin(self.clock_advice(transport)),
+            self.ca_mismatch_advice(transport),
             Box::pin(self.stuck_member_advice()),
             Box::pin(self.removal_advice())
         );
@@ -50,7 +51,7 @@ impl JoinedHost {
     /// A host that returns after a restored quorum has no view that would show its removal.
     async fn removal_advice(&self) -> Option<Message> {
         let has_followed = saved_epoch(&self.identity.dir) != Epoch::default();
-        (has_followed && timeout(PROBE_TIMEOUT, is_removed(self)).await == Ok(true)).then(|| {
+        (has_followed && timeout(PROBE_TIMEOUT, is_removed(self, &self.transport)).await == Ok(true)).then(|| {
             message!(
                 "this host was removed from its cluster, and serves no keys. Leave it: {}. Remove the containers that \
                  now run elsewhere, and then: {}",
@@ -101,11 +102,16 @@ impl JoinedHost {
 
 /// Logs each cause once.
 pub(super) async fn log_causes(joined: Arc<JoinedHost>) {
+    let transport = joined.transport.background();
     let mut logged = None;
     loop {
         sleep(CHECK_INTERVAL).await;
         let has_lease = joined.heartbeat.renewed.borrow().elapsed() < CHECK_INTERVAL;
-        let problem = if has_lease { None } else { joined.silence_advice().await };
+        let problem = if has_lease {
+            None
+        } else {
+            joined.silence_advice(&transport).await
+        };
         if let Some(problem) = problem.as_ref().filter(|_| problem != logged) {
             tracing::error!("{}", problem.text());
         }

@@ -82,7 +82,8 @@ impl Cluster {
     /// Follows a quorum that another host has restored, or else finishes this host's own interrupted restore. Without
     /// either, it only saves the epoch of the current store.
     async fn follow_or_finish(&self, joined: &JoinedHost) -> Result<(), ClusterError> {
-        let successor = self.find_successor(&joined.transport, self.peers_to_ask(joined)).await;
+        let transport = joined.transport.background();
+        let successor = self.find_successor(&transport, self.peers_to_ask(joined)).await;
         if successor.is_none() && Intent::read(&self.dir).is_none() {
             let view = joined.store.snapshot();
             // The epoch goes back when a backup is restored.

@@ -5,6 +5,8 @@ use std::time::Duration;
 
 use berth_cluster_model::LEASE_DAEMON_STOPPED;
 use berth_cluster_model::keys::document_key as key;
+use berth_futures::pace::jittered;
+use berth_futures::slack;
 use berth_sdk::{EtcdClient, SetOptions};
 use berth_services::announce::LEASE_HEARTBEAT_INTERVAL;
 use berth_services::error_codes::{COMPARE_FAILED, KEY_NOT_FOUND};
@@ -27,8 +29,8 @@ const SHUTDOWN_LEASE_TTL_SECS: u64 = 60;
 /// If another process overwrites this host's lease twice within this window, a clone of the host is running.
 /// A single overwrite may just be a backup restore.
 const DUPLICATE_DETECTION_WINDOW: Duration = Duration::from_secs(30);
-/// Delay after a failed renewal.
-const RETRY_INTERVAL: Duration = Duration::from_millis(500);
+/// From a failed renewal's start to the next. It does not grow, since leases go first.
+const RETRY_INTERVAL: Duration = Duration::from_millis(600);
 
 #[derive(Debug)]
 pub(crate) struct Heartbeat {
@@ -121,7 +123,7 @@ impl Heartbeat {
                         // `None` says that the outcome of the write is unknown.
                         self.agent.store.check_lag(None);
                     }
-                    sleep_until(started + RETRY_INTERVAL).await;
+                    sleep_until(started + jittered(RETRY_INTERVAL)).await;
                 }
             }
         }
@@ -134,7 +136,7 @@ impl Heartbeat {
         renewal: impl Future<Output = Result<T, E>>,
     ) -> Result<T, E> {
         let mut renewal = std::pin::pin!(renewal);
-        let prompt = timeout_at(started + SLOW_RENEWAL_THRESHOLD, &mut renewal).await;
+        let prompt = timeout_at(started + SLOW_RENEWAL_THRESHOLD + slack::current() / 4, &mut renewal).await;
         if !matches!(prompt, Ok(Ok(_))) {
             self.upstreams.probe_requested.notify_one();
         }

@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use berth_cluster_model::keys::document_key as key;
 use berth_cluster_model::{HostMonitoring, StoredStatus, budget};
+use berth_futures::pace::{Backoff, jittered};
 use berth_sdk::{EtcdClient, SdkError};
 use berth_services::follow::time_until_aligned_tick;
 use berth_wire::cluster::HostStatus;
@@ -24,7 +25,7 @@ use crate::identity::machine::{load_average, meminfo_bytes, now};
 use crate::state::commit::send_transaction;
 use crate::state::view::View;
 
-const RETRY_INTERVAL: Duration = Duration::from_millis(500);
+const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(2));
 /// How long a write waits for the view to show it. Then the reporter remembers it by itself.
 const VIEW_TIMEOUT: Duration = Duration::from_secs(1);
 /// Delay that coalesces a burst of changes into one write of the host's status.
@@ -39,6 +40,11 @@ const DISK_POLL_INTERVAL: Duration = Duration::from_secs(2);
 const LOAD_CHANGE_THRESHOLD: f64 = 0.2;
 /// Free memory is reported again once it has changed by 1/N of total memory, where N is this value.
 const MEMORY_THRESHOLD_DIVISOR: u64 = 50;
+/// Times the number of hosts: how long a reported load may stand. All hosts receive each report, and on a shared machine
+/// all loads change together.
+const LOAD_LIFETIME_PER_HOST: Duration = Duration::from_secs(3);
+/// With up to this many hosts, each sample may be reported.
+const MAX_HOSTS_WITH_PROMPT_LOAD: usize = 20;
 
 struct Reporter {
     store: EtcdClient,
@@ -49,6 +55,8 @@ struct Reporter {
     monitoring: Option<HostMonitoring>,
     /// When to list everything again.
     full_listing_due: Instant,
+    /// Until then a changed load is not reported.
+    load_stands_until: Instant,
     /// A view with the reporter's own writes, for as long as the host's is behind them.
     view_with_own_writes: Option<Arc<View>>,
 }
@@ -67,17 +75,20 @@ pub(crate) async fn report_status(store: EtcdClient, agent: Arc<AgentState>, mon
         listing: Listing::default(),
         monitoring,
         full_listing_due: Instant::now(),
+        load_stands_until: Instant::now(),
         view_with_own_writes: None,
     };
 
+    let mut backoff = RETRY_BACKOFF;
     loop {
         registered.mark_unchanged();
         let reloads = agent.store.snapshot().reloads;
         if let Err(error) = reporter.report().await {
             tracing::debug!(reason = %error, "the host's containers were not reported");
-            sleep(RETRY_INTERVAL).await;
+            backoff.wait().await;
             continue;
         }
+        backoff.reset();
 
         // Report again if the view is reloaded, since it may then lack the status, as after a restore.
         let is_outdated = |view: &View| (view.reloads != reloads).then_some(());
@@ -161,13 +172,19 @@ impl Reporter {
         host.load = load_average();
         host.memory_free = meminfo_bytes("MemAvailable:");
         host.time = now();
-        if let Some(stored) = cache.snapshot().status.get(id)
-            && has_similar_load(&stored.host, host, meminfo_bytes("MemTotal:"))
+        let view = cache.snapshot();
+        if let Some(stored) = view.status.get(id)
+            && (Instant::now() < self.load_stands_until
+                || has_similar_load(&stored.host, host, meminfo_bytes("MemTotal:")))
         {
             host.load = stored.load;
             host.memory_free = stored.memory_free;
             host.time = stored.time;
+        } else if view.hosts.len() > MAX_HOSTS_WITH_PROMPT_LOAD {
+            let lifetime = LOAD_LIFETIME_PER_HOST * u32::try_from(view.hosts.len()).unwrap_or_default();
+            self.load_stands_until = Instant::now() + jittered(lifetime);
         }
+        drop(view);
 
         loop {
             // Compare with this reporter's own earlier writes, until the host's view has caught up or was reloaded.

@@ -26,7 +26,7 @@ use hyper_util::rt::TokioIo;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use sha2::{Digest as _, Sha256};
-use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _, copy, copy_bidirectional};
+use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _, Interest, copy, copy_bidirectional};
 use tokio::net::{TcpListener, TcpStream, UnixStream};
 use tokio::sync::{Semaphore, SemaphorePermit, watch};
 use tokio::time::{sleep, timeout};
@@ -145,8 +145,16 @@ impl PeerServer {
     async fn handshake(&self, stream: TcpStream) -> io::Result<(TlsStream<TcpStream>, RemotePeer)> {
         stream.set_nodelay(true)?;
         enable_keepalive(&stream)?;
-        let handshake = timeout(HANDSHAKE_TIMEOUT, self.transport.acceptor().accept(stream));
-        let stream = handshake.await.map_err(|_| io::ErrorKind::TimedOut)??;
+        let handshake = async {
+            // Under overload, many callers have timed out before their turn. A handshake for them would be wasted.
+            if stream.ready(Interest::READABLE).await?.is_read_closed() {
+                return Err(io::ErrorKind::ConnectionAborted.into());
+            }
+            self.transport.acceptor().accept(stream).await
+        };
+        let stream = timeout(HANDSHAKE_TIMEOUT, handshake)
+            .await
+            .map_err(|_| io::ErrorKind::TimedOut)??;
 
         let (socket, session) = stream.get_ref();
         let certificate = session.peer_certificates().and_then(|certificate| certificate.first());

@@ -67,6 +67,7 @@ impl NetworkAgent {
             sleep(POLL_INTERVAL).await;
             let mut reports = Withdrawals::new();
             if let Some(network) = self.local.current().filter(|_| !is_view_current()) {
+                transport.note_hosts(network.peers.len() + 1);
                 let mut peers: BTreeSet<u8> = network.task_hosts.values().copied().collect();
                 peers.retain(|peer| !network.liveness.silent.contains(peer));
                 let mut requests = JoinSet::new();

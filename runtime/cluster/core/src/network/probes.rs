@@ -107,8 +107,12 @@ impl NetworkAgent {
 
         loop {
             // Take the waiting replies before the tick, which would otherwise count them as missed.
-            for reply in socket.receive()? {
+            let arrivals = socket.receive()?;
+            for reply in arrivals.replies {
                 prober.on_reply(reply, started.elapsed());
+            }
+            for caller in arrivals.callers {
+                prober.on_ping(caller, started.elapsed());
             }
 
             let probes = prober.tick(started.elapsed());
@@ -186,7 +190,7 @@ pub(super) async fn ping(range: Cidr, peers: &BTreeSet<u8>) -> io::Result<BTreeS
             ready = wait_for_reply(&socket) => ready?,
             _ = ticks.tick() => socket.send(&Vec::from_iter(peers.difference(&reached).map(probe))),
         }
-        reached.extend(socket.receive()?.iter().map(|reply| reply.peer));
+        reached.extend(socket.receive()?.replies.iter().map(|reply| reply.peer));
     }
     Ok(reached)
 }

@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, UNIX_EPOCH};
 
 use berth_futures::boxed;
+use berth_futures::pace::Backoff;
 use bytes::Bytes;
 use http::{Request, header};
 use http_body_util::{BodyExt as _, Empty};
@@ -17,7 +18,7 @@ use tokio::io::AsyncWriteExt as _;
 use tokio::net::UnixStream;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, timeout};
 
 use super::limited::{is_visible_event, limit_of};
 use super::project::Caller;
@@ -28,8 +29,10 @@ use crate::error::ClusterError;
 
 /// Events buffered for a slow client before backpressure applies.
 const EVENT_QUEUE_CAPACITY: usize = 64;
-/// Delay before reconnecting to a host's event stream.
-const RECONNECT_INTERVAL: Duration = Duration::from_millis(500);
+/// Before reconnecting to a host's event stream.
+const RECONNECT_BACKOFF: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(2));
+/// After a stream that has lasted this long, the backoff starts over.
+const STABLE_AFTER: Duration = Duration::from_secs(10);
 const MAX_EVENT_BYTES: usize = 1 << 20;
 
 impl Router {
@@ -180,7 +183,9 @@ impl Router {
         resume_point: Arc<ResumePoint>,
         events: mpsc::Sender<String>,
     ) {
+        let mut backoff = RECONNECT_BACKOFF;
         loop {
+            let started = Instant::now();
             // A connection to a host that lost power just hangs, so detect the restart by its new lease value.
             let lease_at_connect = self.store.view.borrow().leases.get(&host.id).cloned();
             let restarted_or_left = self.store.wait_for_cached_state(Duration::MAX, |view| {
@@ -201,7 +206,10 @@ impl Router {
                 return;
             }
             target = resume_point.resume_request_target(&head);
-            sleep(RECONNECT_INTERVAL).await;
+            if started.elapsed() > STABLE_AFTER {
+                backoff.reset();
+            }
+            backoff.wait().await;
         }
     }
 

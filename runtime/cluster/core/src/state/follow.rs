@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use berth_futures::pace::Backoff;
 use berth_futures::spawn_blocking;
 use berth_sdk::{EtcdClient, SdkError};
 use berth_services::follow::{Batch, FeedEnd, FeedRequest, Position};
@@ -12,11 +13,11 @@ use berth_wire::etcd::Node;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until, timeout};
 
-use super::ClusterStore;
 use super::view::{QuorumView, View};
+use super::{ClusterStore, READ_BACKOFF};
 
-/// The feed is opened at most this often.
-const RETRY_INTERVAL: Duration = Duration::from_millis(200);
+/// From one attempt to open the feed to the next. It starts over after a feed that has lasted.
+const FEED_BACKOFF: Backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(1));
 /// A feed that is silent for this long is reopened, because the member behind the relay may have died.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(3);
 /// A wait for the view fails once no key has arrived for this long. Long enough to reopen a silent feed.
@@ -71,13 +72,18 @@ impl Follower {
     /// Runs until the last receiver of the view is dropped.
     pub(super) async fn run(self) {
         let mut from = None;
+        let mut backoff = FEED_BACKOFF;
         while !self.views.is_closed() {
             let started = Instant::now();
             match self.follow(from).await {
                 Ok(reached) => from = reached,
                 Err(error) => tracing::debug!(error = error.chain(), "the hosts of the cluster cannot be read"),
             }
-            sleep_until(started + RETRY_INTERVAL).await;
+
+            if started.elapsed() > STALL_TIMEOUT {
+                backoff.reset();
+            }
+            sleep_until(started + backoff.next_delay()).await;
         }
     }
 
@@ -226,11 +232,12 @@ impl ClusterStore {
     pub(crate) async fn confirm_view(&self) -> Option<()> {
         let caught_up = async {
             let deadline = Instant::now() + CONFIRM_TIMEOUT;
+            let mut backoff = READ_BACKOFF;
             while self.catch_up().await.is_none() {
                 if Instant::now() >= deadline {
                     return None;
                 }
-                sleep_until(Instant::now() + RETRY_INTERVAL).await;
+                backoff.wait().await;
             }
             Some(())
         };

@@ -1,8 +1,8 @@
 //! The store proxy of a host that is not a Raft member (a gateway): forwards each etcd client connection to a member.
 //!
 //! The gateway uses one member at a time. Its own lease renewals take the same path, so a partitioned or dead
-//! member is noticed within one heartbeat. All members are then probed; if another is healthier, connections
-//! to the old one are closed and clients reconnect.
+//! member is noticed within one heartbeat. That member is then probed, and the others if it is not healthy.
+//! If one is healthier, connections to the old one are closed and clients reconnect.
 
 use std::io;
 use std::net::SocketAddr;
@@ -10,6 +10,8 @@ use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
 
 use berth_access::{Arrival, Connecting, StoreConnector, WebPages};
+use berth_futures::pace::{Backoff, longest_search_pause};
+use berth_futures::slack;
 use berth_sdk::{Endpoint, EtcdClient};
 use berth_wire::access::{ClientInfo, Identity};
 use berth_wire::cluster::HOSTS_KEY;
@@ -17,10 +19,11 @@ use berth_wire::ids::HostId;
 use http::{HeaderValue, Request, StatusCode, Uri};
 use sha2::{Digest as _, Sha256};
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _, copy_bidirectional};
-use tokio::net::{TcpListener, UnixStream};
-use tokio::sync::{Notify, watch};
+use tokio::net::{TcpListener, TcpStream, UnixStream};
+use tokio::sync::{Mutex, Notify, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
+use tokio_rustls::client::TlsStream;
 
 use crate::error::ClusterError;
 use crate::identity::random_id;
@@ -35,8 +38,10 @@ const HEALTH_TIMEOUT: Duration = Duration::from_secs(1);
 const BIND_TIMEOUT: Duration = Duration::from_secs(5);
 /// When a member fails, 100 gateways open about ten connections each at once. A dropped SYN outlasts their timeout.
 const LISTEN_BACKLOG: i32 = 2_048;
-/// Pause after a failed bind, and between probes.
+/// Pause after a failed bind, and the first one between probes.
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
+/// After this long without a reason to probe, in which two renewals have passed, the pauses start over.
+const CALM_PERIOD: Duration = Duration::from_secs(6);
 
 /// The proxy through which a non-member host reaches the cluster's store. Dropping it closes its connections.
 #[derive(Debug)]
@@ -70,6 +75,9 @@ pub(crate) struct Upstreams {
     offset: usize,
     /// Notified when a request to the store has failed or is slow.
     pub(crate) probe_requested: Notify,
+    /// Held while one of Berth's own connections is opened, in a large cluster. Otherwise those of all gateways would queue
+    /// at a member until they time out.
+    dialing: Mutex<()>,
 }
 
 /// A member's health, ordered from best to worst.
@@ -115,6 +123,12 @@ impl StoreConnector for RelayHandle {
             Ok(theirs)
         })
     }
+}
+
+/// Fails if a client of this process has given up. Unlike a read, an empty write passes one that has only ended its
+/// request, and it leaves that request in place.
+async fn require_waiting(client: &mut dyn Duplex) -> io::Result<()> {
+    client.write(&[]).await.map(drop)
 }
 
 /// A client for Berth's own parts. `address` only names the store, in errors and in the `Host` header.
@@ -169,6 +183,7 @@ impl Upstreams {
             current: watch::Sender::default(),
             offset: random_id()?.bytes().map(usize::from).sum(),
             probe_requested: Notify::new(),
+            dialing: Mutex::default(),
         })
     }
 
@@ -227,63 +242,102 @@ impl Upstreams {
             None => Vec::new(),
         };
 
-        let mut last_error = io::Error::new(io::ErrorKind::NotFound, "no member of the store is known");
+        let is_own = info.identity == Identity::Host;
+        let turn = if is_own && self.transport.is_large() {
+            Some(self.dialing.lock().await)
+        } else {
+            None
+        };
         let mut current = self.current.subscribe();
+        let (address, mut member) = self.dial_any_member(client).await?;
+        drop(turn);
+        enable_fast_keepalive(member.get_ref().0)?;
+
+        member.write_all(&client_frame::encode(info)?).await?;
+        member.write_all(&consumed_bytes).await?;
+        member.flush().await?;
+
+        // Record the first member chosen without notifying watchers, because a notification makes them
+        // close their connections.
+        self.current.send_if_modified(|current| {
+            if current.is_empty() {
+                current.clone_from(&address);
+            }
+            false
+        });
+
+        let member_changed = async { while current.changed().await.is_ok() && *current.borrow() == address {} };
+        tokio::select! {
+            copied = copy_bidirectional(&mut client, &mut member) => copied.map(drop),
+            () = member_changed => Ok(()),
+        }
+    }
+
+    /// Tries the members in turn, for as long as `client` waits.
+    async fn dial_any_member(&self, client: &mut dyn Duplex) -> io::Result<(String, TlsStream<TcpStream>)> {
+        let mut last_error = io::Error::new(io::ErrorKind::NotFound, "no member of the store is known");
         for address in self.candidates() {
-            let mut member = match self.transport.dial(&address, PeerService::IdentifiedStore).await {
-                Ok(member) => member,
+            require_waiting(client).await?;
+            match self.transport.dial(&address, PeerService::IdentifiedStore).await {
+                Ok(member) => return Ok((address, member)),
                 Err(error) => {
                     self.probe_requested.notify_one();
                     last_error = error;
-                    continue;
                 }
-            };
-            enable_fast_keepalive(member.get_ref().0)?;
-
-            member.write_all(&client_frame::encode(info)?).await?;
-            member.write_all(&consumed_bytes).await?;
-            member.flush().await?;
-
-            // Record the first member chosen without notifying watchers, because a notification makes them
-            // close their connections.
-            self.current.send_if_modified(|current| {
-                if current.is_empty() {
-                    current.clone_from(&address);
-                }
-                false
-            });
-
-            let member_changed = async { while current.changed().await.is_ok() && *current.borrow() == address {} };
-            return tokio::select! {
-                copied = copy_bidirectional(&mut client, &mut member) => copied.map(drop),
-                () = member_changed => Ok(()),
-            };
+            }
         }
-
         Err(last_error)
     }
 
     /// Switches to the healthiest member whenever a request to the current one fails or is slow.
     async fn supervise(self: Arc<Self>) {
+        let mut backoff = Backoff::new(RETRY_INTERVAL, RETRY_INTERVAL);
         loop {
+            let calm_since = Instant::now();
             self.probe_requested.notified().await;
+            if calm_since.elapsed() >= CALM_PERIOD {
+                backoff.reset();
+            }
+
             self.use_healthiest().await;
-            sleep(RETRY_INTERVAL).await;
+            backoff.set_longest(longest_search_pause(self.transport.hosts()));
+            sleep(backoff.next_delay() + 2 * slack::current()).await;
         }
     }
 
-    /// Probes all members and switches to the best. Returns whether that one is healthy.
+    /// Stays with a healthy member, or else switches to the best. Returns whether that one is healthy.
     pub(crate) async fn use_healthiest(self: &Arc<Self>) -> bool {
+        let mut candidates = self.candidates().into_iter().enumerate();
+        let Some((order, first)) = candidates.next() else {
+            return false;
+        };
+
+        // Among equally healthy members the earlier candidate wins, and the first is the current one.
+        let mut best = (self.health(&first).await, order, first.clone());
         let mut probes = JoinSet::new();
-        // Among equally healthy members the first candidate wins, which is the current one.
-        for (order, address) in self.candidates().into_iter().enumerate() {
+        for (order, address) in candidates.filter(|_| best.0 != MemberHealth::Healthy) {
             let upstreams = Arc::clone(self);
             probes.spawn(async move { (upstreams.health(&address).await, order, address) });
         }
-        let Some((health, _, address)) = probes.join_all().await.into_iter().min() else {
-            return false;
+        while best.0 != MemberHealth::Healthy
+            && let Some(Ok(probed)) = probes.join_next().await
+        {
+            best = best.min(probed);
+        }
+
+        let (health, _, address) = best;
+        // A change costs a handshake for each connection, so under overload only a healthy member is worth it.
+        let is_worth_it = match health {
+            MemberHealth::Healthy => true,
+            MemberHealth::Reachable => slack::current() < HEALTH_TIMEOUT,
+            MemberHealth::Unreachable => false,
         };
-        if health != MemberHealth::Unreachable && address != *self.current.borrow() {
+        let is_change = address != *self.current.borrow();
+        if is_worth_it && is_change {
+            // The first probe may have met a burst, such as the renewals of all hosts, that the later ones have missed.
+            if self.transport.is_large() && address != first && self.health(&first).await == MemberHealth::Healthy {
+                return true;
+            }
             tracing::info!(member = address, "the gateway uses another member of the store");
             self.current.send_replace(address);
         }
@@ -301,5 +355,21 @@ impl Upstreams {
             Ok(response) if response.status.is_success() => MemberHealth::Healthy,
             Ok(_) | Err(_) => MemberHealth::Reachable,
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn client_waits_until_it_closes_both_directions() {
+        let (mut ours, mut theirs) = UnixStream::pair().unwrap();
+        theirs.write_all(b"GET / HTTP/1.0\r\n\r\n").await.unwrap();
+        theirs.shutdown().await.unwrap();
+        require_waiting(&mut ours).await.unwrap();
+
+        drop(theirs);
+        require_waiting(&mut ours).await.unwrap_err();
     }
 }

@@ -2,9 +2,11 @@
 
 use std::collections::HashMap;
 use std::io;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use berth_futures::slack;
 use berth_tls::{CaClientVerifier, CaServerVerifier, Pem, TlsIdentity, TrustedCas, public_key, validity_period};
 use berth_wire::ids::HostId;
 use rustls::client::Resumption;
@@ -17,16 +19,20 @@ use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 use sha2::{Digest as _, Sha256};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout_at};
 use tokio_rustls::client::TlsStream;
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
+use super::turns::Turns;
 use crate::error::ClusterError;
 use crate::identity::ca::TLS_SERVER_NAME;
 use crate::identity::local_host::{CA_CERT_FILE, ClusterDir, HOST_PEM_FILE};
 
 /// Timeout for the TCP connect plus TLS handshake. A live host needs only milliseconds.
 pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_millis(1_000);
+
+/// With up to this many hosts, timeouts are fixed, and a gateway opens its connections at once.
+const MAX_HOSTS_OF_SMALL_CLUSTER: u32 = 20;
 
 /// Number of resumable TLS sessions cached per host.
 const SESSION_CACHE_SIZE: usize = 8;
@@ -95,9 +101,12 @@ struct TlsConfigs {
 }
 
 /// Opens and accepts TLS connections between cluster hosts.
+#[derive(Clone)]
 pub(crate) struct PeerTransport {
     dir: ClusterDir,
-    current: Mutex<Arc<TlsConfigs>>,
+    current: Arc<Mutex<Arc<TlsConfigs>>>,
+    turns: Arc<Turns>,
+    is_background: bool,
 }
 
 impl std::fmt::Debug for PeerTransport {
@@ -113,9 +122,34 @@ fn certificate_error(error: &(dyn std::error::Error + 'static)) -> ClusterError 
 impl PeerTransport {
     pub(crate) fn open(dir: ClusterDir) -> Result<Self, ClusterError> {
         Ok(Self {
-            current: Mutex::new(Arc::new(load_configs(&dir)?)),
+            current: Arc::new(Mutex::new(Arc::new(load_configs(&dir)?))),
             dir,
+            turns: Arc::new(Turns::new()),
+            is_background: false,
         })
+    }
+
+    /// The same transport for calls that no command and no lease waits for. They take [`Turns`].
+    pub(crate) fn background(&self) -> Arc<Self> {
+        Arc::new(Self {
+            is_background: true,
+            ..self.clone()
+        })
+    }
+
+    /// Tells the transport of a cluster of at least this size, which bounds its pauses.
+    pub(crate) fn note_hosts(&self, count: usize) {
+        self.turns.note_hosts(count);
+    }
+
+    /// Whether the cluster has enough hosts to overload a member with their retries.
+    pub(crate) fn is_large(&self) -> bool {
+        self.hosts() > MAX_HOSTS_OF_SMALL_CLUSTER
+    }
+
+    /// The largest size that it was told.
+    pub(crate) fn hosts(&self) -> u32 {
+        self.turns.hosts()
     }
 
     /// Reloads the certificate files for new connections.
@@ -147,7 +181,20 @@ impl PeerTransport {
                 .clone()
         };
         config.alpn_protocols = vec![purpose.protocol().to_vec()];
-        connect(endpoint, config).await
+
+        let waiting = match purpose {
+            PeerService::IdentifiedStore if self.is_large() => Waiting::Patient,
+            // A probe must not wait longer, or it would not find a frozen member in time.
+            PeerService::Store if self.is_large() => Waiting::Measured,
+            PeerService::IdentifiedStore
+            | PeerService::Store
+            | PeerService::Joining
+            | PeerService::Engine
+            | PeerService::Volume
+            | PeerService::Image
+            | PeerService::Outbound => Waiting::Fixed,
+        };
+        self.connect(endpoint, config, waiting).await
     }
 
     /// Connects to a host to renew a certificate. `authority` may have expired, so any CA certificate with
@@ -177,20 +224,62 @@ impl PeerTransport {
         config.dangerous().set_certificate_verifier(Arc::new(pinned));
         config.resumption = Resumption::disabled();
         config.alpn_protocols = vec![PeerService::Joining.protocol().to_vec()];
-        connect(endpoint, config).await
+        self.connect(endpoint, config, Waiting::Fixed).await
+    }
+
+    async fn connect(
+        &self,
+        endpoint: &str,
+        config: ClientConfig,
+        waiting: Waiting,
+    ) -> io::Result<TlsStream<TcpStream>> {
+        let is_accepted = AtomicBool::new(false);
+        let handshake = berth_futures::boxed(connect(endpoint, config, waiting, &is_accepted));
+        if self.is_background {
+            self.turns.take(&is_accepted, handshake).await
+        } else {
+            handshake.await
+        }
     }
 }
 
-async fn connect(endpoint: &str, config: ClientConfig) -> io::Result<TlsStream<TcpStream>> {
-    let connecting = async {
-        let stream = TcpStream::connect(endpoint).await?;
-        stream.set_nodelay(true)?;
-        enable_keepalive(&stream)?;
-        let name = ServerName::try_from(TLS_SERVER_NAME).map_err(io::Error::other)?;
-        TlsConnector::from(Arc::new(config)).connect(name, stream).await
+/// How a handshake takes part in the [`slack`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Waiting {
+    Fixed,
+    /// Its duration sets the slack.
+    Measured,
+    /// It also gets the slack.
+    Patient,
+}
+
+/// Sets `is_accepted` once it has a TCP connection.
+async fn connect(
+    endpoint: &str,
+    config: ClientConfig,
+    waiting: Waiting,
+    is_accepted: &AtomicBool,
+) -> io::Result<TlsStream<TcpStream>> {
+    let deadline = Instant::now() + CONNECT_TIMEOUT;
+    let timed_out = |_| io::Error::new(io::ErrorKind::TimedOut, format!("{endpoint} did not respond in time"));
+    let stream = timeout_at(deadline, TcpStream::connect(endpoint))
+        .await
+        .map_err(timed_out)??;
+    is_accepted.store(true, Ordering::Relaxed);
+    stream.set_nodelay(true)?;
+    enable_keepalive(&stream)?;
+
+    let name = ServerName::try_from(TLS_SERVER_NAME).map_err(io::Error::other)?;
+    let handshake = TlsConnector::from(Arc::new(config)).connect(name, stream);
+    let started = Instant::now();
+    let result = match waiting {
+        Waiting::Patient => slack::patient_timeout_at(deadline, handshake).await,
+        Waiting::Measured | Waiting::Fixed => timeout_at(deadline, handshake).await,
     };
-    let timed_out = || io::Error::new(io::ErrorKind::TimedOut, format!("{endpoint} did not respond in time"));
-    timeout(CONNECT_TIMEOUT, connecting).await.map_err(|_| timed_out())?
+    if waiting != Waiting::Fixed {
+        slack::note_handshake(started.elapsed());
+    }
+    result.map_err(timed_out)?
 }
 
 /// Enables TCP keepalive to detect dead peers, since streams may be idle for long.
@@ -290,7 +379,7 @@ async fn connect_pinned_with(
         .with_custom_certificate_verifier(Arc::new(pinned))
         .with_no_client_auth();
     config.alpn_protocols = vec![protocol.to_vec()];
-    connect(endpoint, config).await
+    connect(endpoint, config, Waiting::Fixed, &AtomicBool::default()).await
 }
 
 /// The SHA-256 fingerprint of the active CA certificate.

@@ -1,5 +1,5 @@
 //! How often a host pings each peer. The intervals grow in a large cluster, so that a host sends about 25 pings a
-//! second at most while all peers reply.
+//! second at most while all peers reply. There the two hosts of a pair also share their pings, which halves that.
 
 use std::time::Duration;
 
@@ -7,6 +7,12 @@ use std::time::Duration;
 pub(super) const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// With up to this many peers, no interval grows.
 pub(super) const MAX_PEERS_AT_FULL_PACE: usize = 20;
+/// From this interval on, a peer's ping stands in for one to it.
+const MIN_SHARED_INTERVAL: Duration = Duration::from_millis(2_500);
+/// A ping that follows the peer's last one sooner is a retry, so the reply to that one may have been lost.
+pub(super) const MIN_REGULAR_GAP: Duration = Duration::from_secs(2);
+/// How much longer than the interval a host waits for the peer's next ping. The peer is then first, and stays so.
+const SHARING_SLACK: Duration = Duration::from_secs(1);
 
 /// The times between pings to one peer.
 #[derive(Debug, Clone, Copy)]
@@ -19,6 +25,7 @@ pub(super) struct Pace {
     pub(super) lost: Duration,
     /// Between full-size pings, each of which comes with a small one.
     pub(super) check: Duration,
+    is_large: bool,
 }
 
 impl Pace {
@@ -29,12 +36,27 @@ impl Pace {
             let percent = (100 * count / MAX_PEERS_AT_FULL_PACE).max(100);
             u32::try_from(percent).map_or(interval, |percent| interval * percent / 100)
         };
-        let check = scale(seconds(5), peers);
+        let idle = scale(seconds(5), peers);
         Self {
-            endpoint: scale(seconds(1), busy).min(seconds(5)),
-            idle: check.min(seconds(9)),
+            endpoint: scale(seconds(1), busy).min(seconds(4)),
+            idle: idle.min(seconds(9)),
             lost: scale(RETRY_INTERVAL, peers),
-            check,
+            // A host whose own link has shrunk still learns that soon, from one of its many peers.
+            check: scale(idle, peers),
+            is_large: peers > MAX_PEERS_AT_FULL_PACE,
         }
+    }
+
+    /// Whether the peers' pings can stand in for the host's own. It must then look for them at each retry interval.
+    pub(super) fn shares_pings(&self) -> bool {
+        self.is_large
+    }
+
+    /// When to ping a peer that has replied to the last ping. `heard_at` is the time of its own last regular one.
+    pub(super) fn next_ping(&self, runs_endpoint: bool, sent_at: Duration, heard_at: Option<Duration>) -> Duration {
+        let interval = if runs_endpoint { self.endpoint } else { self.idle };
+        let stand_in =
+            heard_at.filter(|heard_at| *heard_at > sent_at && self.is_large && interval >= MIN_SHARED_INTERVAL);
+        stand_in.map_or(sent_at + interval, |heard_at| heard_at + interval + SHARING_SLACK)
     }
 }

@@ -11,7 +11,7 @@ use super::Balancer;
 use super::host_network::{max_mtu, usable_tunnels};
 use super::hosts::HostDocuments;
 use super::mtu_search::{MIN_MTU, MtuSearch};
-use super::probe_pace::{MAX_PEERS_AT_FULL_PACE, Pace, RETRY_INTERVAL};
+use super::probe_pace::{MAX_PEERS_AT_FULL_PACE, MIN_REGULAR_GAP, Pace, RETRY_INTERVAL};
 use crate::schema::{State, Stored};
 
 /// Between attempts to raise a lowered MTU. Each attempt may drop large packets for two seconds.
@@ -41,6 +41,9 @@ struct PeerProbes {
     has_lease: bool,
     runs_endpoint: bool,
     sent_at: Duration,
+    /// When the peer's last ping has arrived, and its last one that was no retry.
+    pinged_at: Option<Duration>,
+    heard_at: Option<Duration>,
     /// The sequence number of the last small ping, until it returns.
     awaited: Option<u16>,
     /// Whether nothing has returned since the last ping, not even a late reply.
@@ -58,8 +61,7 @@ impl PeerProbes {
         } else if self.is_silent || self.search.is_some() {
             aligned(self.sent_at + RETRY_INTERVAL)
         } else {
-            let interval = if self.runs_endpoint { pace.endpoint } else { pace.idle };
-            aligned(self.sent_at + interval).min(self.check_at)
+            aligned(pace.next_ping(self.runs_endpoint, self.sent_at, self.heard_at)).min(self.check_at)
         }
     }
 }
@@ -79,6 +81,7 @@ pub struct Prober {
     /// The number of their endpoints, by host ID.
     endpoints: SharedMap<HostId, i32>,
     sequence: u16,
+    ticked_at: Duration,
     max_mtu: u32,
     mtu: u32,
     /// During an attempt to raise the MTU: the largest size that no peer has ruled out.
@@ -100,6 +103,7 @@ impl Prober {
             balancers: OrdMap::new(),
             endpoints: SharedMap::default(),
             sequence: 0,
+            ticked_at: Duration::ZERO,
             max_mtu,
             mtu: if mtu < MIN_MTU { max_mtu } else { mtu.min(max_mtu) },
             trial: None,
@@ -238,6 +242,7 @@ impl Prober {
 
     /// Counts misses, and returns the pings to send now, in order.
     pub fn tick(&mut self, now: Duration) -> Vec<Probe> {
+        self.ticked_at = now;
         if self.trial_at.take_if(|due| *due <= now).is_some() {
             self.start_trial(now);
         }
@@ -344,10 +349,15 @@ impl Prober {
     /// When to call [`Self::tick`] next. Every other call may change it.
     #[must_use]
     pub fn next_tick(&self) -> Option<Duration> {
+        let listening = self
+            .pace
+            .shares_pings()
+            .then(|| aligned(self.ticked_at + RETRY_INTERVAL));
         self.peers
             .values()
             .map(|peer| peer.due(&self.pace))
             .chain(self.trial_at)
+            .chain(listening)
             .min()
     }
 
@@ -377,6 +387,20 @@ impl Prober {
         if let Some(search) = &mut peer.search {
             search.on_reply(probe.size);
             self.collect_results(now);
+        }
+    }
+
+    /// Records a peer's own ping. Unless it is a retry, it shows that the path works in both directions.
+    pub fn on_ping(&mut self, peer: u8, now: Duration) {
+        let Some(peer) = self.peers.get_mut(&peer) else {
+            return;
+        };
+        if peer
+            .pinged_at
+            .replace(now)
+            .is_none_or(|last| last + MIN_REGULAR_GAP <= now)
+        {
+            peer.heard_at = Some(now);
         }
     }
 

@@ -28,6 +28,15 @@ pub struct ProbeSocket {
     identifier: [u8; 2],
 }
 
+/// What has arrived at a [`ProbeSocket`].
+#[derive(Debug, Default)]
+pub struct Arrivals {
+    /// To its own probes.
+    pub replies: Vec<Probe>,
+    /// The hosts that have pinged this one.
+    pub callers: Vec<u8>,
+}
+
 impl ProbeSocket {
     /// Opens a socket for the hosts of this range.
     ///
@@ -38,7 +47,7 @@ impl ProbeSocket {
         let socket = socket_with(AddressFamily::INET, SocketType::RAW, flags, Some(ipproto::ICMP))?;
         // Never fragment, and ignore the path MTU that the kernel has cached.
         sockopt::set_ip_mtu_discover(&socket, Ipv4PathMtuDiscovery::PROBE)?;
-        sys::set_icmp_filter(socket.as_fd(), !(1 << ECHO_REPLY))?;
+        sys::set_icmp_filter(socket.as_fd(), !(1 << ECHO_REPLY | 1 << ECHO_REQUEST))?;
         datagrams::enlarge_buffers(socket.as_fd())?;
         Ok(Self {
             socket,
@@ -71,35 +80,54 @@ impl ProbeSocket {
         }
     }
 
-    /// Drains the socket and returns the replies to its own probes.
+    /// Drains the socket.
     ///
     /// # Errors
     /// When reading fails; never `WouldBlock`.
-    pub fn receive(&self) -> io::Result<Vec<Probe>> {
-        let mut replies = Vec::new();
+    pub fn receive(&self) -> io::Result<Arrivals> {
+        let mut arrivals = Arrivals::default();
         let mut buffer = [0; MAX_HEADER_BYTES];
         loop {
             match recv(&self.socket, &mut buffer[..], RecvFlags::TRUNC) {
-                Ok((read, size)) => replies.extend(read_reply(self.range, self.identifier, &buffer[..read], size)),
-                Err(Errno::AGAIN) => return Ok(replies),
+                Ok((read, size)) => {
+                    let packet = &buffer[..read];
+                    arrivals
+                        .replies
+                        .extend(read_reply(self.range, self.identifier, packet, size));
+                    arrivals.callers.extend(read_caller(self.range, packet));
+                }
+                Err(Errno::AGAIN) => return Ok(arrivals),
                 Err(errno) => return Err(errno.into()),
             }
         }
     }
 }
 
-/// The probe that an IP packet of `size` bytes replies to, given its first bytes. `None` for any other packet.
-pub(super) fn read_reply(range: Cidr, identifier: [u8; 2], packet: &[u8], size: usize) -> Option<Probe> {
+/// The host that has sent an IP packet, and the packet's ICMP header.
+fn read_headers(range: Cidr, packet: &[u8]) -> Option<(u8, &[u8])> {
     let icmp = packet
         .get(usize::from(packet.first()? & 0xf) * 4..)?
         .get(..ICMP_HEADER_BYTES)?;
     let source = read_ipv4(packet.get(12..16)?)?;
+    let peer = source.to_bits().checked_sub(range.address.to_bits())?.try_into().ok()?;
+    Some((peer, icmp))
+}
+
+/// The probe that an IP packet of `size` bytes replies to, given its first bytes. `None` for any other packet.
+pub(super) fn read_reply(range: Cidr, identifier: [u8; 2], packet: &[u8], size: usize) -> Option<Probe> {
+    let (peer, icmp) = read_headers(range, packet)?;
     let probe = Probe {
-        peer: source.to_bits().checked_sub(range.address.to_bits())?.try_into().ok()?,
+        peer,
         sequence: u16::from_be_bytes([icmp[6], icmp[7]]),
         size: size.try_into().ok()?,
     };
     (icmp[0] == ECHO_REPLY && icmp[4..6] == identifier).then_some(probe)
+}
+
+/// The host whose ping an IP packet is. `None` for any other packet.
+fn read_caller(range: Cidr, packet: &[u8]) -> Option<u8> {
+    let (peer, icmp) = read_headers(range, packet)?;
+    (icmp[0] == ECHO_REQUEST).then_some(peer)
 }
 
 impl AsFd for ProbeSocket {

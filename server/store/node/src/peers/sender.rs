@@ -9,6 +9,7 @@ use crate::peers::outbox::{OutboxReceiver, Outgoing};
 use crate::peers::wire::{self, PeerStream};
 use crate::peers::{Cluster, Link, cluster_info, locked, log_space};
 use crate::tls::HandshakeError;
+use berth_futures::pace::Backoff;
 use berth_replica::{Input, MessageType, encode_message};
 use berth_wire::failure::chain;
 use std::io::{self, ErrorKind};
@@ -21,10 +22,8 @@ use tokio::time::{Instant, MissedTickBehavior, interval, sleep_until, timeout};
 
 /// Timeout for the handshake response. The kernel still accepts TCP connections for a stopped process.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(2);
-/// Exponential reconnect backoff. It starts short because the first retry detects a dead peer process, which
-/// can trigger an election. Each delay is jittered to 50-100% so that members do not retry in lockstep.
-const INITIAL_BACKOFF: Duration = Duration::from_millis(10);
-const MAX_BACKOFF: Duration = Duration::from_secs(1);
+/// It starts short because the first retry detects a dead peer process, which can trigger an election.
+const RECONNECT_BACKOFF: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_secs(1));
 /// How often to ask other peers for an unreachable member's address.
 const ADDRESS_LOOKUP_INTERVAL: Duration = Duration::from_secs(3);
 const PING_INTERVAL: Duration = Duration::from_millis(500);
@@ -88,14 +87,14 @@ impl LinkError {
 
 /// Sends queued messages until the queue is closed. Messages queued while disconnected are dropped.
 pub(crate) async fn run(cluster: Arc<Cluster>, link: Arc<Link>, stream: StreamKind, mut outbox_rx: OutboxReceiver) {
-    let mut backoff = INITIAL_BACKOFF;
+    let mut backoff = RECONNECT_BACKOFF;
     // Whether the peer, rather than this member, closed the previous connection.
     let mut closed_by_peer = false;
     let mut next_lookup = Instant::now() + ADDRESS_LOOKUP_INTERVAL;
     loop {
         match connect(&cluster, &link, stream).await {
             Ok(socket) => {
-                backoff = INITIAL_BACKOFF;
+                backoff.reset();
                 link.log_recovery();
                 locked(&cluster.discovered_urls).remove(&link.id);
                 link.connected_flag(stream).store(true, Ordering::Relaxed);
@@ -126,7 +125,7 @@ pub(crate) async fn run(cluster: Arc<Cluster>, link: Arc<Link>, stream: StreamKi
                 link.has_dropped.store(true, Ordering::Relaxed);
                 link.log_connect_error(&chain(&error));
 
-                let may_have_moved = cluster.dynamic_addresses && backoff == MAX_BACKOFF;
+                let may_have_moved = cluster.dynamic_addresses && backoff.is_at_longest();
                 if may_have_moved && stream == StreamKind::Control && next_lookup <= Instant::now() {
                     next_lookup = Instant::now() + ADDRESS_LOOKUP_INTERVAL;
                     berth_futures::spawn(cluster_info::discover_peer_urls(Arc::clone(&cluster), link.id));
@@ -134,13 +133,12 @@ pub(crate) async fn run(cluster: Arc<Cluster>, link: Arc<Link>, stream: StreamKi
             }
         }
 
-        if discard_queued_messages(&cluster, &link, &mut outbox_rx, jittered(backoff))
+        if discard_queued_messages(&cluster, &link, &mut outbox_rx, backoff.next_delay())
             .await
             .is_err()
         {
             return;
         }
-        backoff = (backoff * 2).min(MAX_BACKOFF);
     }
 }
 
@@ -177,12 +175,6 @@ async fn discard_queued_messages(
             () = sleep_until(deadline) => return Ok(()),
         }
     }
-}
-
-fn jittered(backoff: Duration) -> Duration {
-    // If the RNG fails, use the full backoff.
-    let random = crate::random::random().unwrap_or(0) % 512;
-    backoff - backoff.mul_f64(f64::from(u32::try_from(random).unwrap_or(0)) / 1_024.0)
 }
 
 /// Tries a member's URLs in order until a handshake succeeds. Reports `ECONNREFUSED` only if every URL was refused.

@@ -164,6 +164,9 @@ async fn report(
 
         if outage.is_due(timing(), now()) && next_attempt <= Instant::now() {
             let mut peers = ask_peers(joined).await;
+            if !is_lasting() {
+                return;
+            }
             // With a lease, this host is not left behind: the others have quorum, but cannot write either.
             peers.retain(|(_, step)| *step != OutageStep::None || !has_quorum(joined));
             next_attempt = Instant::now() + POLL_INTERVAL;
@@ -192,14 +195,14 @@ async fn ask_peers(joined: &JoinedHost) -> Vec<(HostId, OutageStep)> {
 
     let mut asking = JoinSet::new();
     for (id, host) in hosts {
-        let transport = Arc::clone(&joined.transport);
+        let transport = joined.transport.background();
         let ask = async move {
             let address = host_port(&host.address, host.port);
             let stream = transport.dial(&address, PeerService::Engine).await.ok()?;
             let response = send_request(stream, Method::GET, OUTAGE_PATH, Bytes::new(), PEER_TIMEOUT).await;
             Some((id, response.ok()?.json().ok()?))
         };
-        asking.spawn(berth_futures::boxed(async { timeout(PEER_TIMEOUT, ask).await.ok()? }));
+        asking.spawn(berth_futures::boxed(ask));
     }
     asking.join_all().await.into_iter().flatten().collect()
 }

@@ -23,6 +23,7 @@ use crate::state::view::View;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Probes {
     Sent,
+    InBackground,
     Skipped,
 }
 
@@ -111,8 +112,13 @@ impl Observer {
 async fn find_standing(joined: &JoinedHost, probes: Probes) -> (Standing, Arc<View>) {
     let mut reachable = BTreeSet::new();
     let mut last_known = Arc::default();
-    if probes == Probes::Sent && !joined.is_state_current() {
-        let (rows, view) = joined.probed_hosts().await;
+    let probed = match probes {
+        _ if joined.is_state_current() => None,
+        Probes::Sent => Some(joined.probed_hosts().await),
+        Probes::InBackground => joined.probed_hosts_in_background().await,
+        Probes::Skipped => None,
+    };
+    if let Some((rows, view)) = probed {
         let responding = rows.iter().filter(|row| !row.is_own && row.silent.is_none());
         reachable.extend(responding.map(|row| HostId::new(&row.host.id)));
         last_known = view;

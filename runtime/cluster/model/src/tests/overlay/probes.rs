@@ -129,10 +129,38 @@ fn pings_are_bounded_and_only_a_large_cluster_notices_a_dead_host_later() {
         let mut cluster = Cluster::with_network(&[]);
         (5..=hosts).for_each(|number| join(&mut cluster, number));
         let mut prober = started(&cluster);
-        assert!(count_pings(&mut prober, 100, 0) <= 2500 && !prober.needs_reply());
+        assert!(count_pings(&mut prober, 100, 0) <= 2600 && !prober.needs_reply());
         count_pings(&mut prober, 100 + seconds, 9);
         assert_eq!(prober.down(), [9].into());
         assert!(prober.needs_reply());
+    }
+}
+
+#[test]
+fn regular_pings_of_a_peer_replace_the_own_ones_until_they_end_or_are_retries() {
+    // From second 40 on, host 9 gets no ping or reply. It pings every four seconds, and from then on at this interval.
+    for (case, half_seconds) in [("dead", u64::MAX), ("cut off in one direction", 1)] {
+        let mut cluster = Cluster::with_network(&[]);
+        (5..=100).for_each(|number| join(&mut cluster, number));
+        let mut prober = started(&cluster);
+        let mut sent = Vec::new();
+
+        for step in 1..=2 * 47 {
+            let now = Duration::from_millis(500 * step);
+            let is_broken = step > 2 * 40;
+            if step % if is_broken { half_seconds } else { 8 } == 0 {
+                prober.on_ping(9, now);
+            }
+            for probe in prober.tick(now) {
+                sent.extend((probe.peer == 9).then_some(now.as_secs()));
+                if probe.peer != 9 || !is_broken {
+                    prober.on_reply(probe, now);
+                }
+            }
+        }
+
+        assert_eq!(sent.iter().find(|second| **second > 4), Some(&45), "{case}");
+        assert_eq!(prober.down(), [9].into(), "{case}");
     }
 }
 
