@@ -277,7 +277,9 @@ fn exec_cannot_be_used_to_escape() {
         .docker
         .ok(&["exec", "box", "sh", "-c", "busybox sort -u /tmp/seen"]);
     assert!(
-        !output.contains("memfd") && !output.contains("keeper") && !output.contains("berth"),
+        !output
+            .lines()
+            .any(|program| program == "/" || program.contains("berth")),
         "{output}"
     );
     force_remove(&bench, "box");

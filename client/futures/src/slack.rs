@@ -40,7 +40,7 @@ pub fn after_calm(slack: Duration, calm: Duration) -> Duration {
     slack.mul_f64(0.5_f64.powf(calm.div_duration_f64(HALF_LIFE)))
 }
 
-/// Notes how long a member has taken for a handshake, or had taken when it was given up.
+/// Notes how long a member has taken for a handshake that it has completed.
 pub fn note_handshake(handshake: Duration) {
     let slack = after_handshake(current(), handshake);
     *last() = Some((slack, Instant::now()));

@@ -322,6 +322,7 @@ impl Cluster {
     pub async fn on_engine_shutdown(&self, keeps_containers: bool) {
         self.problems.stop();
         self.save_usage().await;
+        self.save_history().await;
         let Some(joined) = self.joined() else { return };
         if keeps_containers {
             self.stop_agents().await;

@@ -17,6 +17,9 @@ use crate::record::{LossCause, Page, Query, Record, Span};
 const WRITE_INTERVAL: Duration = Duration::from_secs(2);
 /// The pause after a write that has failed, or found the disk nearly full.
 const RETRY_INTERVAL: Duration = Duration::from_secs(10);
+/// Covers the pause after the last write. A shutdown waits no longer.
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(3);
+const FLUSH_POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// So many records are written without their delay, which leaves the rest of the queue to a burst.
 const MAX_WAITING_RECORDS: usize = MAX_QUEUED_RECORDS / 10;
 
@@ -58,6 +61,19 @@ impl History {
         let mut due = self.due();
         *due = Some(due.map_or(wanted, |due| due.min(wanted)));
         self.has_queued.notify_one();
+    }
+
+    /// Writes the records that [`Self::record_within`] has delayed, and waits for that a few seconds at most.
+    pub async fn flush_delayed(&self) {
+        let now = Instant::now();
+        if self.due().take_if(|due| now < *due).is_none() {
+            return;
+        }
+
+        self.has_queued.notify_one();
+        while !self.queue().is_empty() && now.elapsed() < FLUSH_TIMEOUT {
+            sleep(FLUSH_POLL_INTERVAL).await;
+        }
     }
 
     /// Reads the disk and the queue. If the disk takes longer than `limit`, the query's time is unreadable.

@@ -227,7 +227,7 @@ impl Machine {
                     Pacing::Adaptive => self.hosts[host].search_backoff.next_delay_with(self.random.u64(..)),
                     Pacing::Fixed => FIRST_SEARCH_PAUSE,
                 };
-                self.hosts[host].next_search = self.now + HANDSHAKE_TIMEOUT + pause + 2 * self.slack(host);
+                self.hosts[host].next_search = self.now + HANDSHAKE_TIMEOUT + pause + self.slack(host) / 4;
             }
             Call::Background if !self.is_stale(host) => {
                 self.schedule(self.now + Duration::from_secs(1), Event::Due(host, call));

@@ -17,23 +17,19 @@ pub(super) fn mean_host_mebibytes(swarm: &Swarm) -> anyhow::Result<f64> {
 /// Counts each program's pages once. The proportional set size would divide them among the machine's hosts.
 fn host_mebibytes(swarm: &Swarm, index: u8) -> anyhow::Result<f64> {
     let (mut heaps, mut programs) = (0.0, BTreeMap::new());
-    for process in host_processes(swarm, index)? {
+    let processes = host_processes(swarm, index)?;
+    ensure!(processes.len() > 1, "host{index} has no keeper or containerd");
+    for process in processes {
         let link = format!("/proc/{process}/exe");
-        let (Ok(path), Ok(file)) = (fs::read_link(&link), fs::metadata(&link)) else {
+        let Ok(file) = fs::metadata(&link) else {
             continue;
         };
         let heap = anonymous_mebibytes(process);
-        // A sealed copy is in memory as a whole, whatever is mapped.
-        let pages = if path.to_string_lossy().starts_with("/memfd:") {
-            file.len() as f64 / f64::from(1 << 20)
-        } else {
-            resident_mebibytes(process) - heap
-        };
+        let pages = resident_mebibytes(process) - heap;
         heaps += heap;
         let largest = programs.entry((file.dev(), file.ino())).or_insert(0.0);
         *largest = pages.max(*largest);
     }
-    ensure!(programs.len() > 1, "host{index} has no keeper or containerd");
     Ok(heaps + programs.values().sum::<f64>())
 }
 

@@ -75,6 +75,10 @@ impl History {
 }
 
 impl Cluster {
+    pub(super) async fn save_history(&self) {
+        self.history.stored.flush_delayed().await;
+    }
+
     fn record_history(&self, entry: Entry) {
         self.history.stored.record(Record::new(entry, self.host_id()));
     }

@@ -249,7 +249,13 @@ impl Upstreams {
             None
         };
         let mut current = self.current.subscribe();
-        let (address, mut member) = self.dial_any_member(client).await?;
+        // A frozen member would otherwise hold up the lease's connection for all of the slack.
+        let (address, mut member) = loop {
+            tokio::select! {
+                dialed = self.dial_any_member(client) => break dialed?,
+                Ok(()) = current.changed() => {}
+            }
+        };
         drop(turn);
         enable_fast_keepalive(member.get_ref().0)?;
 
@@ -301,7 +307,7 @@ impl Upstreams {
 
             self.use_healthiest().await;
             backoff.set_longest(longest_search_pause(self.transport.hosts()));
-            sleep(backoff.next_delay() + 2 * slack::current()).await;
+            sleep(backoff.next_delay() + slack::current() / 4).await;
         }
     }
 
@@ -313,7 +319,8 @@ impl Upstreams {
         };
 
         // Among equally healthy members the earlier candidate wins, and the first is the current one.
-        let mut best = (self.health(&first).await, order, first.clone());
+        let first_health = self.health(&first).await;
+        let mut best = (first_health, order, first.clone());
         let mut probes = JoinSet::new();
         for (order, address) in candidates.filter(|_| best.0 != MemberHealth::Healthy) {
             let upstreams = Arc::clone(self);
@@ -335,7 +342,8 @@ impl Upstreams {
         let is_change = address != *self.current.borrow();
         if is_worth_it && is_change {
             // The first probe may have met a burst, such as the renewals of all hosts, that the later ones have missed.
-            if self.transport.is_large() && address != first && self.health(&first).await == MemberHealth::Healthy {
+            let gets_second_chance = self.transport.is_large() && first_health == MemberHealth::Reachable;
+            if gets_second_chance && address != first && self.health(&first).await == MemberHealth::Healthy {
                 return true;
             }
             tracing::info!(member = address, "the gateway uses another member of the store");

@@ -276,7 +276,8 @@ async fn connect(
         Waiting::Patient => slack::patient_timeout_at(deadline, handshake).await,
         Waiting::Measured | Waiting::Fixed => timeout_at(deadline, handshake).await,
     };
-    if waiting != Waiting::Fixed {
+    // One that times out may have met a frozen member, from which the gateway must get away promptly.
+    if waiting != Waiting::Fixed && result.is_ok() {
         slack::note_handshake(started.elapsed());
     }
     result.map_err(timed_out)?

@@ -7,6 +7,8 @@ use std::time::Duration;
 pub(super) const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// With up to this many peers, no interval grows.
 pub(super) const MAX_PEERS_AT_FULL_PACE: usize = 20;
+/// Into how many groups a large cluster divides its full-size pings.
+const CHECK_PHASES: u8 = 20;
 /// From this interval on, a peer's ping stands in for one to it.
 const MIN_SHARED_INTERVAL: Duration = Duration::from_millis(2_500);
 /// A ping that follows the peer's last one sooner is a retry, so the reply to that one may have been lost.
@@ -24,7 +26,7 @@ pub(super) struct Pace {
     /// If it has no lease and has long been silent.
     pub(super) lost: Duration,
     /// Between full-size pings, each of which comes with a small one.
-    pub(super) check: Duration,
+    check: Duration,
     is_large: bool,
 }
 
@@ -50,6 +52,18 @@ impl Pace {
     /// Whether the peers' pings can stand in for the host's own. It must then look for them at each retry interval.
     pub(super) fn shares_pings(&self) -> bool {
         self.is_large
+    }
+
+    /// When the next full-size ping to a peer is due. In a large cluster each peer has its own part of the interval, so
+    /// that some check is always near.
+    pub(super) fn next_check(&self, peer: u8, now: Duration) -> Duration {
+        if !self.is_large {
+            return now + self.check;
+        }
+        let phase = self.check * u32::from(peer % CHECK_PHASES) / u32::from(CHECK_PHASES);
+        // A check that rounding has brought forward must not be repeated.
+        let rounds = (now + RETRY_INTERVAL + self.check - phase).as_millis() / self.check.as_millis();
+        phase + self.check * u32::try_from(rounds).unwrap_or(u32::MAX)
     }
 
     /// When to ping a peer that has replied to the last ping. `heard_at` is the time of its own last regular one.

@@ -283,7 +283,7 @@ impl Prober {
         let mut probes = Vec::new();
         for (number, peer) in self.peers.iter_mut().filter(|(number, _)| due.contains(*number)) {
             if peer.check_at <= now && !peer.is_silent {
-                peer.check_at = aligned(now + self.pace.check);
+                peer.check_at = aligned(self.pace.next_check(*number, now));
                 peer.search.get_or_insert_with(|| MtuSearch::new(MIN_MTU, limit));
             }
 

@@ -129,7 +129,7 @@ fn pings_are_bounded_and_only_a_large_cluster_notices_a_dead_host_later() {
         let mut cluster = Cluster::with_network(&[]);
         (5..=hosts).for_each(|number| join(&mut cluster, number));
         let mut prober = started(&cluster);
-        assert!(count_pings(&mut prober, 100, 0) <= 2600 && !prober.needs_reply());
+        assert!(count_pings(&mut prober, 100, 0) <= 2800 && !prober.needs_reply());
         count_pings(&mut prober, 100 + seconds, 9);
         assert_eq!(prober.down(), [9].into());
         assert!(prober.needs_reply());
@@ -162,6 +162,21 @@ fn regular_pings_of_a_peer_replace_the_own_ones_until_they_end_or_are_retries() 
         assert_eq!(sent.iter().find(|second| **second > 4), Some(&45), "{case}");
         assert_eq!(prober.down(), [9].into(), "{case}");
     }
+}
+
+#[test]
+fn host_of_a_large_cluster_soon_notices_that_its_link_has_shrunk() {
+    let mut cluster = Cluster::with_network(&[]);
+    (5..=100).for_each(|number| join(&mut cluster, number));
+    let mut prober = started(&cluster);
+    count_pings(&mut prober, 10, 0);
+
+    while let Some(now) = prober.next_tick().filter(|due| *due <= Duration::from_secs(25)) {
+        for probe in prober.tick(now).into_iter().filter(|probe| probe.size <= 1200) {
+            prober.on_reply(probe, now);
+        }
+    }
+    assert_eq!(prober.mtu(), 1200);
 }
 
 #[test]
