@@ -201,6 +201,8 @@ fn path_traversal_layers_are_rejected_and_cleaned_up() {
             .run(&["load", "-i", &path_string(&packed)])
             .assert_fails("escapes the layer");
     }
+    // A list creates the built-in image, which has the second layer.
+    bench.docker.ok(&["images"]);
     let images = bench.data_dir().join("images");
     for (subdir, count) in [("layers", 2), ("partial", 0), ("tmp", 0)] {
         assert_eq!(
