@@ -6,9 +6,9 @@ use std::time::Duration;
 /// A turn lasts this many times as long as its handshake took.
 const TURN_FACTOR: u32 = 50;
 /// Times the number of hosts: the longest turn. Even at that pace, all hosts together make 40 calls a second.
-const LONGEST_TURN_PER_HOST: Duration = Duration::from_millis(25);
+const MAX_TURN_PER_HOST: Duration = Duration::from_millis(25);
 /// Times the number of hosts: the longest pause between a gateway's searches for a healthier member.
-const LONGEST_SEARCH_PAUSE_PER_HOST: Duration = Duration::from_millis(25);
+const MAX_PROBE_PAUSE_PER_HOST: Duration = Duration::from_millis(25);
 
 /// Delays that double up to a limit. Each is cut by a random part of up to half, so that hosts which have failed
 /// together do not retry together.
@@ -31,13 +31,13 @@ impl Backoff {
     }
 
     /// Changes the limit, also for the next delay.
-    pub fn set_longest(&mut self, longest: Duration) {
+    pub fn set_max_delay(&mut self, longest: Duration) {
         self.longest = longest;
     }
 
     /// Whether the delays have stopped growing.
     #[must_use]
-    pub fn is_at_longest(&self) -> bool {
+    pub fn is_at_max_delay(&self) -> bool {
         self.next >= self.longest
     }
 
@@ -77,11 +77,11 @@ pub fn jittered(delay: Duration) -> Duration {
 /// pace.
 #[must_use]
 pub fn turn(handshake: Duration, hosts: u32) -> Duration {
-    handshake.saturating_mul(TURN_FACTOR).min(LONGEST_TURN_PER_HOST * hosts)
+    handshake.saturating_mul(TURN_FACTOR).min(MAX_TURN_PER_HOST * hosts)
 }
 
 /// The backoff between a gateway's searches for a healthier member, each of which may call all members.
 #[must_use]
-pub fn longest_search_pause(hosts: u32) -> Duration {
-    LONGEST_SEARCH_PAUSE_PER_HOST * hosts.max(2)
+pub fn max_probe_pause(hosts: u32) -> Duration {
+    MAX_PROBE_PAUSE_PER_HOST * hosts.max(2)
 }

@@ -256,7 +256,7 @@ impl Retries {
             );
         }
 
-        self.backoff.set_longest(MAX_BACKOFF.min(refresh_interval));
+        self.backoff.set_max_delay(MAX_BACKOFF.min(refresh_interval));
         self.backoff.next_delay()
     }
 }

@@ -7,7 +7,7 @@ use std::cmp::Reverse;
 use std::collections::{BinaryHeap, VecDeque};
 use std::time::Duration;
 
-use berth_futures::pace::{Backoff, longest_search_pause, turn};
+use berth_futures::pace::{Backoff, max_probe_pause, turn};
 use berth_futures::slack;
 use fastrand::Rng;
 
@@ -119,7 +119,7 @@ impl Machine {
             next_search: Duration::ZERO,
             slack: (Duration::ZERO, Duration::ZERO),
             renewal_backoff: Backoff::new(RENEWAL_RETRY, RENEWAL_RETRY),
-            search_backoff: Backoff::new(FIRST_SEARCH_PAUSE, longest_search_pause(host_count)),
+            search_backoff: Backoff::new(FIRST_SEARCH_PAUSE, max_probe_pause(host_count)),
         };
         let mut machine = Self {
             pacing,

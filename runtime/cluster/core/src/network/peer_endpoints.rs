@@ -65,11 +65,14 @@ impl NetworkAgent {
         loop {
             self.wait_until_active().await;
             sleep(POLL_INTERVAL).await;
+
+            // A current view makes the peers' reports needless, so they are dropped.
             let mut reports = Withdrawals::new();
             if let Some(network) = self.local.current().filter(|_| !is_view_current()) {
                 transport.note_hosts(network.peers.len() + 1);
                 let mut peers: BTreeSet<u8> = network.task_hosts.values().copied().collect();
                 peers.retain(|peer| !network.liveness.silent.contains(peer));
+
                 let mut requests = JoinSet::new();
                 // Each host starts after itself, so that they do not all ask the same peers at once.
                 for number in next_round(&peers, last.unwrap_or(network.number)) {
@@ -78,9 +81,11 @@ impl NetworkAgent {
                         requests.spawn(fetch(Arc::clone(transport), number, peer.endpoint));
                     }
                 }
+
                 reports.clone_from(&self.withdrawals.borrow());
                 reports.extend(requests.join_all().await.into_iter().flatten());
             }
+
             if *self.withdrawals.borrow() != reports {
                 self.withdrawals.send_replace(reports);
             }

@@ -10,7 +10,7 @@ use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
 
 use berth_access::{Arrival, Connecting, StoreConnector, WebPages};
-use berth_futures::pace::{Backoff, longest_search_pause};
+use berth_futures::pace::{Backoff, max_probe_pause};
 use berth_futures::slack;
 use berth_sdk::{Endpoint, EtcdClient};
 use berth_wire::access::{ClientInfo, Identity};
@@ -306,7 +306,7 @@ impl Upstreams {
             }
 
             self.use_healthiest().await;
-            backoff.set_longest(longest_search_pause(self.transport.hosts()));
+            backoff.set_max_delay(max_probe_pause(self.transport.hosts()));
             sleep(backoff.next_delay() + slack::current() / 4).await;
         }
     }

@@ -147,7 +147,7 @@ impl PeerTransport {
         self.hosts() > MAX_HOSTS_OF_SMALL_CLUSTER
     }
 
-    /// The largest size that it was told.
+    /// The largest number of hosts that [`Self::note_hosts`] has received.
     pub(crate) fn hosts(&self) -> u32 {
         self.turns.hosts()
     }

@@ -13,7 +13,7 @@ use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep_until, timeout};
 
 /// A call holds up the next one for at most this long, unless its host has accepted the connection.
-const PATIENCE: Duration = Duration::from_millis(50);
+const HOLD_TIMEOUT: Duration = Duration::from_millis(50);
 
 #[derive(Debug)]
 pub(super) struct Turns {
@@ -48,7 +48,7 @@ impl Turns {
         let started = Instant::now();
         let hosts = self.hosts();
         let mut handshake = pin!(handshake);
-        let prompt = timeout(PATIENCE.min(turn(PATIENCE, hosts)), &mut handshake).await;
+        let prompt = timeout(HOLD_TIMEOUT.min(turn(HOLD_TIMEOUT, hosts)), &mut handshake).await;
 
         // The kernel of a busy host still accepts at once. One that does not is off or far away, and spends nothing.
         if is_accepted.load(Ordering::Relaxed) {

@@ -125,7 +125,7 @@ pub(crate) async fn run(cluster: Arc<Cluster>, link: Arc<Link>, stream: StreamKi
                 link.has_dropped.store(true, Ordering::Relaxed);
                 link.log_connect_error(&chain(&error));
 
-                let may_have_moved = cluster.dynamic_addresses && backoff.is_at_longest();
+                let may_have_moved = cluster.dynamic_addresses && backoff.is_at_max_delay();
                 if may_have_moved && stream == StreamKind::Control && next_lookup <= Instant::now() {
                     next_lookup = Instant::now() + ADDRESS_LOOKUP_INTERVAL;
                     berth_futures::spawn(cluster_info::discover_peer_urls(Arc::clone(&cluster), link.id));
