@@ -75,10 +75,12 @@ fn full_disk_keeps_containers_running_and_is_recoverable() {
     docker.ok(&["run", "-d", "--name", "stays", "app", "sleep", "1000"]);
     let script = "trap 'exit 5' TERM; while true; do echo word; sleep 0.02; done";
     docker.ok(&["run", "-d", "--name", "talks", "app", "sh", "-c", script]);
-    let script = "while true; do seq 200; sleep 0.02; done";
+    // It waits for the full disk. An earlier log would give way, and so make space for a start.
+    let script = "until [ -e /dev/shm/go ]; do sleep 0.02; done; while true; do seq 200; sleep 0.02; done";
     docker.ok(&["run", "-d", "--name", "tells", "app", "sh", "-c", script]);
     docker.ok(&["create", "--name", "waits", "app", "sleep", "1000"]);
     let fill_file = small.disk.as_ref().unwrap().fill();
+    docker.ok(&["exec", "tells", "touch", "/dev/shm/go"]);
     // Create and rename work on a full disk because container metadata is written to reserved space. Start
     // fails because it needs free space for the container's files.
     docker.ok(&["create", "--name", "new", "app", "true"]);
