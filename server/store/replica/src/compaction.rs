@@ -9,6 +9,8 @@ const SMALL_KEYSPACE_BYTES: u64 = 1 << 20;
 /// Applied entries stay in memory up to this size, or that of the state within the limit. A member that returns
 /// and lacks more gets a snapshot, which is then the smaller transfer.
 pub(crate) const MIN_RETAINED_BYTES: u64 = 16 << 20;
+/// Without other members, none can return, and a new one needs a snapshot anyway.
+pub(crate) const RETAINED_BYTES_OF_ONLY_MEMBER: u64 = 2 << 20;
 
 /// A snapshot is written in full, so it waits for a log of this many times the state. Its work is then a bounded share
 /// of the writes', and a start replays a bounded multiple of the state.

@@ -314,6 +314,18 @@ fn log_in_memory_does_not_outgrow_a_small_state() {
     assert_learner_gets_a_snapshot(leader);
 }
 
+#[test]
+fn only_member_does_not_keep_a_large_state_in_its_log_too() {
+    let mut leader = single_member_leader();
+    for id in 100..2_600 {
+        let key = Key::parse(format!("/{id}")).expect("a key");
+        let command = Kind::Set(Put::file(key, [b'x'; 10_000].as_slice())).into();
+        let id = RequestId(id);
+        step(&mut leader, Input::Propose { id, command });
+    }
+    assert_learner_gets_a_snapshot(leader);
+}
+
 fn assert_learner_gets_a_snapshot(mut leader: Replica) {
     let mut effects = step(
         &mut leader,

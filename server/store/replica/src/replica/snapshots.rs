@@ -2,7 +2,7 @@
 
 use super::Replica;
 use crate::appends::send_in_parts;
-use crate::compaction::MIN_RETAINED_BYTES;
+use crate::compaction::{MIN_RETAINED_BYTES, RETAINED_BYTES_OF_ONLY_MEMBER};
 use crate::effect::{Effect, SnapshotMeta};
 use crate::error::ReplyError;
 use crate::expiry::TicksWithLeader;
@@ -135,7 +135,12 @@ impl Replica {
         }
         let state_bytes = self.store.view().memory_bytes() + self.store.history_bytes() as u64;
         let limit = self.config.limits.log_bytes;
-        let retained = state_bytes.min(limit).max(MIN_RETAINED_BYTES);
+        let membership = self.membership();
+        let retained = if membership.voters.len() + membership.learners.len() == 1 && !membership.is_joint() {
+            RETAINED_BYTES_OF_ONLY_MEMBER
+        } else {
+            state_bytes.min(limit).max(MIN_RETAINED_BYTES)
+        };
         self.snapshots.next_trim = self.snapshots.total_bytes + retained / 4;
         let log = self.consensus.log();
         let mut through = log.compaction_index_for_budget(retained);
