@@ -29,6 +29,10 @@ use crate::repository::Repository;
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 /// Mirrors are deleted in the background. The download fails once that has freed nothing for this long.
 const DELETION_TIMEOUT: Duration = Duration::from_secs(10);
+/// Between the syncs during a download.
+const EARLY_SYNC_PAUSE: Duration = Duration::from_millis(200);
+/// They end after this long. By then the kernel writes back by itself.
+const EARLY_SYNC_TIMEOUT: Duration = Duration::from_secs(30);
 /// A longer `volume.json` counts as damaged.
 const MAX_SETTINGS_BYTES: u64 = 1 << 20;
 /// From this size on, another run of restic is worth finding out beforehand that the owners would be wrong.
@@ -178,15 +182,21 @@ impl Downloader {
             let disk = File::open(&directory)?;
             let (progress, target) = (Arc::new(Progress::default()), directory.join(&id));
             let mut running = Box::pin(repository.restic.restore(&id, &names, &target, &progress));
-            loop {
-                match timeout(PROGRESS_INTERVAL, &mut running).await {
-                    Ok(Ok(())) => break,
-                    Ok(Err(error)) => return Err(self.fail(repository, &error).await),
-                    Err(_) => {}
-                }
-                check_space(&disk, 0)?;
-                self.state.send_replace(Download::Running(earlier + progress.bytes().0));
-            }
+            let has_ended = watch::Sender::new(false);
+            let downloading = async {
+                let outcome = loop {
+                    match timeout(PROGRESS_INTERVAL, &mut running).await {
+                        Ok(Ok(())) => break Ok(()),
+                        Ok(Err(error)) => break Err(self.fail(repository, &error).await),
+                        Err(_) => {}
+                    }
+                    check_space(&disk, 0)?;
+                    self.state.send_replace(Download::Running(earlier + progress.bytes().0));
+                };
+                has_ended.send_replace(true);
+                outcome
+            };
+            tokio::try_join!(downloading, sync_until(&disk, has_ended.subscribe()))?;
             earlier += progress.bytes().0;
         }
         Ok(())
@@ -284,6 +294,17 @@ impl Downloader {
         }
         Ok(())
     }
+}
+
+/// Lets the disk work while restic does, so that the last sync has little left. A sync in progress is awaited, since
+/// the kernel reports a failed write only once.
+async fn sync_until(disk: &File, mut has_ended: watch::Receiver<bool>) -> io::Result<()> {
+    let deadline = Instant::now() + EARLY_SYNC_TIMEOUT;
+    while Instant::now() < deadline && timeout(EARLY_SYNC_PAUSE, has_ended.changed()).await.is_err() {
+        let disk = disk.try_clone()?;
+        run_blocking(move || Ok(rustix::fs::syncfs(disk)?)).await?;
+    }
+    Ok(())
 }
 
 /// Anyone with the key can write a snapshot, so a link must not make a directory of this host the volume.
