@@ -229,6 +229,9 @@ impl InProcessStore {
         self.check_role_change()?;
         if let Some(node) = node.take() {
             node.shutdown().await;
+            if matches!(role, StoreRole::Stopped) {
+                self.release_reserved_space().await;
+            }
         }
         self.is_data_missing.store(false, Ordering::Relaxed);
 
@@ -255,6 +258,15 @@ impl InProcessStore {
             self.route.set_member(node.insert(started?).connector(), is_isolated);
         }
         Ok(())
+    }
+
+    /// A gateway keeps the store that it had before it joined, but writes nothing to it. A failure only costs space.
+    async fn release_reserved_space(&self) {
+        let Ok(config) = self.standalone_config() else { return };
+        let release = move || berth_node::release_reserved_space(&config.data_dir);
+        if let Ok(Err(error)) = berth_futures::spawn_blocking(release).await {
+            tracing::debug!(%error, "the stopped store keeps its reserved space");
+        }
     }
 
     async fn isolate_from_clients(&self) -> anyhow::Result<()> {

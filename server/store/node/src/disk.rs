@@ -126,6 +126,15 @@ pub(crate) struct OpenedDisk {
     pub(crate) recovered: Recovered,
 }
 
+/// Frees the space that a stopped store has reserved for its next writes. Blocks.
+///
+/// # Errors
+/// If the directory is in use, or its log cannot be read.
+pub fn release_reserved_space(data_dir: &Path) -> Result<(), DiskError> {
+    let _lock = DataDirLock::acquire(data_dir)?;
+    log::remove_spares(&data_dir.join("log"), &Options::default())
+}
+
 impl Disk {
     /// Creates the directory if missing, locks it, and recovers its state. Blocks.
     pub(crate) fn open(data_dir: &Path, new_member: &NewMember) -> Result<OpenedDisk, DiskError> {

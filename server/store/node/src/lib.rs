@@ -61,7 +61,7 @@ pub use config::{
     AcceptedHostKeys, AutoCompaction, ClientLimits, HostInfoFuture, HostInfoHandler, HostsSettings, InitialCluster,
     InitialMember, LogLevel, LogLevelCallback, NodeConfig, V3Limits,
 };
-pub use disk::DiskError;
+pub use disk::{DiskError, release_reserved_space};
 pub use error::{BootstrapError, NodeError};
 pub use gateway_port::{ClientStream, GatewayPort};
 pub use member_health::{Fault, Health};

@@ -21,6 +21,20 @@ pub(super) struct Log {
     preparer: SegmentPreparer,
 }
 
+/// Deletes the unused segments of the WAL in `dir`. The next start makes a new one.
+pub(super) fn remove_spares(dir: &Path, options: &Options) -> Result<(), DiskError> {
+    let files = || OsFiles {
+        metrics: Arc::default(),
+        throttle: None,
+    };
+    let (fresh, needed_from) = (false, 0);
+    let spares = wal::open(files(), dir, options.segment_bytes, fresh, needed_from)?.spares;
+
+    // The last goes first, so that a crash leaves no gap.
+    let mut paths = spares.iter().rev().map(|spare| wal::path(dir, spare.number));
+    paths.try_for_each(|path| files().remove(&path))
+}
+
 impl Log {
     /// Opens the WAL in `dir`. It may be missing only for a `fresh` member. See [`wal::open`] for `needed_from`.
     pub(super) fn open(

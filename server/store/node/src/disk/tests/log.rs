@@ -147,3 +147,23 @@ fn long_log_is_recovered() {
     let opened = Disk::open(&scratch.data_dir(), &NewMember::default()).unwrap();
     assert_eq!(opened.recovered.entries.len() as u64, LOG_ENTRY_COUNT);
 }
+
+#[test]
+fn stopped_store_gives_up_its_spare_segment_and_no_entry() {
+    for count in [1, 60, 200] {
+        let scratch = TempDataDir::new();
+        scratch.with_disk(|disk| {
+            for entry in entries(1..=count, 1) {
+                persist(disk, vec![entry]);
+            }
+            wait_until("a spare segment", || disk.log.preparer().has_spare());
+        });
+        let mut segments = scratch.segment_numbers();
+
+        crate::disk::log::remove_spares(&scratch.data_dir().join("log"), &small_options()).unwrap();
+
+        segments.pop();
+        assert_eq!(scratch.segment_numbers(), segments);
+        assert_eq!(scratch.recover_state().entries, entries(1..=count, 1));
+    }
+}
