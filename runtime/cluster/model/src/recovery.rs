@@ -27,6 +27,9 @@ pub use crate::restore::read_state;
 pub use choice::choose_snapshot;
 pub use images::{image_names, needed_images};
 
+/// Every engine has this image.
+pub const BUILTIN_IMAGE_NAME: &str = "berth/hello:latest";
+
 /// The keys and directories that describe the old hosts, or would admit them.
 const HOST_DOCUMENTS: [&str; 16] = [
     "authority",

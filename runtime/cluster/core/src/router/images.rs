@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use berth_cluster_model::recovery::BUILTIN_IMAGE_NAME;
 use berth_cluster_model::services::commands::images_of;
 use berth_cluster_model::{ContainerState, Image, State};
 use berth_wire::clock::Timestamp;
@@ -499,6 +500,8 @@ impl Router {
     async fn query_rival_hosts(self: &Arc<Self>, target: &str, local_image: &ImageInspect) -> HostResponses {
         let view = self.store.snapshot();
         let is_other = |host: &HostId| *host != self.identity.id && !view.is_host_lost(host);
+        // The request makes each host create its own built-in image, which a later one would otherwise take for news.
+        let is_builtin = local_image.repo_tags.iter().any(|name| name == BUILTIN_IMAGE_NAME);
         let reports_rival = |host: &HostId| {
             // A host that has not reported yet may have any image.
             let Some(status) = view.status.get(host) else {
@@ -508,8 +511,8 @@ impl Router {
             others.any(|(_, names)| names.iter().any(|name| local_image.repo_tags.contains(name)))
         };
 
-        let is_likely = |host: &HostId| is_other(host) && reports_rival(host);
-        let is_possible = |host: &HostId| is_other(host) && !reports_rival(host) && view.is_host_ready(host);
+        let is_likely = |host: &HostId| is_other(host) && (is_builtin || reports_rival(host));
+        let is_possible = |host: &HostId| is_other(host) && !is_likely(host) && view.is_host_ready(host);
         let (mut responses, further) = tokio::join!(
             self.query_hosts(target, is_likely, RESPONSE_TIMEOUT),
             self.query_hosts(target, is_possible, CONNECT_TIMEOUT)

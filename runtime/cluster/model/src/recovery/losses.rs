@@ -11,6 +11,7 @@ use berth_wire::labels::COMPOSE_SERVICE_LABEL;
 use super::images::{image_names, reported_names};
 use crate::causes::{RecoveryCause, StartMethod, StartRisk};
 use crate::containers::group::colocation_groups;
+use crate::recovery::BUILTIN_IMAGE_NAME;
 use crate::schema::backups::Exemption;
 use crate::schema::{State, Stored};
 use crate::services::Service;
@@ -18,9 +19,6 @@ use crate::services::binds::binds_of;
 use crate::services::jobs::cron_of;
 use crate::services::stopping::has_run_ended;
 use crate::services::writers::written_sources;
-
-/// Every engine has this image.
-const BUILTIN_IMAGE_NAME: &str = "berth/hello:latest";
 
 /// The items as the sorted names of a warning; `None` if there are none, and so nothing to warn of.
 fn names<T: ToString>(items: impl IntoIterator<Item = T>) -> Option<BTreeSet<String>> {
