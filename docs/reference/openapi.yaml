@@ -1519,6 +1519,7 @@ paths:
       summary: Get the state of the cluster network
       parameters:
         - {name: probe, in: query, schema: {type: boolean}, description: Test all paths first.}
+        - {name: host, in: query, schema: {type: string}, description: Describe only the host with this ID.}
       responses:
         '200': {description: OK, content: {application/json: {schema: {$ref: '#/components/schemas/Network'}}}}
         default: {$ref: '#/components/responses/EngineError'}

@@ -172,7 +172,8 @@ impl DirectoryWatcher {
         {
             let has_changed = tokio::select! {
                 () = watches.wait_for_change() => true,
-                () = sleep(RELIST_INTERVAL) => false,
+                // This process's own store reports progress, so its watches notice a failure by themselves.
+                () = sleep(RELIST_INTERVAL), if !self.store.is_in_process() => false,
             };
             // Set `needs_relist` before the next await, so that the change is not lost if this future is cancelled.
             self.needs_relist = true;

@@ -4,10 +4,14 @@
 #[cfg(target_os = "linux")]
 mod routes;
 
+use std::net::Ipv4Addr;
+
 #[cfg(target_os = "linux")]
 pub(crate) use berth_linux::identity::boot_id;
 #[cfg(target_os = "linux")]
-pub use routes::{bridge_reachability, is_local_or_bridge_address, own_network_namespace_id};
+pub(crate) use routes::reachability_of_each;
+#[cfg(target_os = "linux")]
+pub use routes::{is_local_or_bridge_address, own_network_namespace_id};
 #[cfg(not(target_os = "linux"))]
 pub use without_routes::*;
 
@@ -22,6 +26,12 @@ pub enum Reachability {
     /// The address also lies in one of this host's own networks, so connections to it would reach the wrong
     /// destination.
     Shadowed,
+}
+
+/// Checks whether this host can reach each of `addresses`, which are on a bridge in the network namespace
+/// `network`. Results are in input order.
+pub fn bridge_reachability(network: &str, addresses: &[Ipv4Addr]) -> Vec<Reachability> {
+    reachability_of_each(&Vec::from_iter(addresses.iter().map(|address| (network, *address))))
 }
 
 /// Explains why an instance is unreachable from this host, and how to fix it.
@@ -47,8 +57,8 @@ mod without_routes {
     }
 
     /// Leaves it to a connection to find out.
-    pub fn bridge_reachability(_network: &str, addresses: &[Ipv4Addr]) -> Vec<Reachability> {
-        vec![Reachability::Reachable; addresses.len()]
+    pub(crate) fn reachability_of_each(pairs: &[(&str, Ipv4Addr)]) -> Vec<Reachability> {
+        vec![Reachability::Reachable; pairs.len()]
     }
 
     /// Never.

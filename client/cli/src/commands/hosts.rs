@@ -132,14 +132,17 @@ async fn join(global: &GlobalFlags, args: JoinArgs) -> Outcome {
     eprint_message(DOCKER_HOST_HINT);
     warn_if_two_hosts(&hosts);
 
-    let should_probe = true;
-    if let Ok(Ok(mut report)) = timeout(NETWORK_REPORT_TIMEOUT, engine.network_report(should_probe)).await {
-        report
-            .hosts
-            .retain(|host| this_host.is_some_and(|row| row.host.id == host.id));
-        cluster_network::warn(&report);
+    if let Some(row) = this_host {
+        warn_about_network_of(&engine, &row.host.id).await;
     }
     Ok(0)
+}
+
+/// Has a new host test its paths. A test of all hosts' paths would cost the square of their number.
+async fn warn_about_network_of(engine: &EngineClient, host_id: &str) {
+    if let Ok(Ok(report)) = timeout(NETWORK_REPORT_TIMEOUT, engine.network_report_of(host_id)).await {
+        cluster_network::warn(&report);
+    }
 }
 
 fn print_notes(notes: &[String], remedies: &[Remedy]) {

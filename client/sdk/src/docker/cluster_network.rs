@@ -19,6 +19,18 @@ impl EngineClient {
         self.get("/berth/network", &query).await
     }
 
+    /// Like [`Self::network_report`], but only one host is asked, and pings the others. The report then has only its
+    /// own paths and notes.
+    ///
+    /// # Errors
+    /// If the connection fails or the engine returns an error.
+    pub async fn network_report_of(&self, host_id: &str) -> Result<NetworkReport, SdkError> {
+        let mut query = Query::new();
+        query.add_optional("probe", Some(1));
+        query.add_optional("host", Some(host_id));
+        self.get("/berth/network", &query).await
+    }
+
     /// Sets the cluster network's mode and range, and waits up to 10 s for the hosts to apply them.
     ///
     /// # Errors

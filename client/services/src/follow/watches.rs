@@ -10,7 +10,7 @@ use tokio::sync::Notify;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
-use super::{Debounce, EventOrGap, ResumableWatch};
+use super::{Debounce, EventOrGap, RELIST_INTERVAL, ResumableWatch};
 
 /// Maximum concurrent watches, each of which uses a connection. Above it, parent directories are watched instead.
 const MAX_WATCHES: usize = 64;
@@ -76,6 +76,11 @@ impl Watches {
 /// unreachable, or no longer has the needed events in its history.
 async fn watch_and_notify(store: EtcdClient, key: String, index: u64, state: Arc<WatchState>) {
     let mut events = ResumableWatch::new(&store, &key, true, Some(index + 1));
+    // A long poll needs a new connection after each timeout, which costs a gateway a handshake.
+    if store.is_in_process() {
+        events = events.streaming(RELIST_INTERVAL);
+    }
+
     loop {
         match events.next().await {
             Ok(EventOrGap::Event(response)) => {

@@ -1,10 +1,12 @@
 //! Asks Linux's routing table about bridge addresses.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 use std::sync::OnceLock;
 
 use berth_linux::identity::{boot_id, network_namespace};
 use berth_linux::netlink::route_lookup::{RouteKind, routes_to};
+use berth_wire::maps::CollectMap as _;
 
 use super::Reachability;
 
@@ -17,23 +19,33 @@ pub fn own_network_namespace_id() -> &'static str {
     })
 }
 
-/// Checks whether this host can reach each of `addresses`, which are on a bridge in the network namespace
-/// `network`. Results are in input order.
-pub fn bridge_reachability(network: &str, addresses: &[Ipv4Addr]) -> Vec<Reachability> {
+/// Checks whether this host can reach each address, which is on a bridge in the network namespace before it. Results are
+/// in input order.
+pub(crate) fn reachability_of_each(pairs: &[(&str, Ipv4Addr)]) -> Vec<Reachability> {
     let own = own_network_namespace_id();
-    if network.is_empty() || own.is_empty() || network == own || addresses.is_empty() {
-        return vec![Reachability::Reachable; addresses.len()];
+    let is_foreign = |network: &str| !network.is_empty() && !own.is_empty() && network != own;
+
+    // The bridges of most hosts use the same addresses.
+    let foreign = pairs.iter().filter(|(network, _)| is_foreign(network));
+    let routes = look_up(BTreeSet::from_iter(foreign.map(|(_, address)| *address)));
+
+    let judge = |(network, address): &(&str, Ipv4Addr)| match routes.get(address) {
+        Some(route) if is_foreign(network) => classify_route(*route, network, own),
+        Some(_) | None => Reachability::Reachable,
+    };
+    pairs.iter().map(judge).collect()
+}
+
+/// Empty if the kernel cannot be asked.
+fn look_up(addresses: BTreeSet<Ipv4Addr>) -> BTreeMap<Ipv4Addr, RouteKind> {
+    if addresses.is_empty() {
+        return BTreeMap::new();
     }
-    match routes_to(addresses) {
-        Ok(routes) => routes
-            .into_iter()
-            .map(|route| classify_route(route, network, own))
-            .collect(),
-        Err(error) => {
-            tracing::debug!(%error, "cannot look up routes to containers on other hosts");
-            vec![Reachability::Reachable; addresses.len()]
-        }
-    }
+
+    let addresses = Vec::from_iter(addresses);
+    let routes = routes_to(&addresses)
+        .inspect_err(|error| tracing::debug!(%error, "cannot look up routes to containers on other hosts"));
+    addresses.into_iter().zip(routes.unwrap_or_default()).collect_map()
 }
 
 /// Whether an address belongs to this host or to one of its container bridges.
@@ -56,6 +68,7 @@ fn classify_route(route: RouteKind, network: &str, own: &str) -> Reachability {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::reachability::bridge_reachability;
 
     #[test]
     fn bridge_address_is_valid_only_on_its_own_host() {

@@ -40,6 +40,8 @@ pub struct SharedServiceCache {
     local_containers: Arc<OnceLock<LocalContainers>>,
     /// Whether this process has learned enough since its start to answer containers.
     is_ready: watch::Sender<bool>,
+    /// When another part of this process has last written to the store.
+    pub(super) quorum_confirmed: watch::Sender<Option<tokio::time::Instant>>,
 }
 
 /// Services by lowercase name.
@@ -141,6 +143,7 @@ impl SharedServiceCache {
         Self {
             directory: directory.into(),
             services: Arc::new(services.into()),
+            quorum_confirmed: watch::Sender::default(),
             is_ready: watch::Sender::default(),
             changed: watch::Sender::default(),
             updated: watch::Sender::default(),
@@ -239,6 +242,11 @@ impl SharedServiceCache {
         self.changes.fetch_add(1, Ordering::Release);
         self.updated.send_replace(());
         services
+    }
+
+    /// Notes that the store has just acknowledged a write, so its quorum needs no check for a while.
+    pub fn confirm_quorum(&self) {
+        self.quorum_confirmed.send_replace(Some(tokio::time::Instant::now()));
     }
 
     /// Marks the cache as stale since the given time, or as current for `None`. Returns whether that state changed.

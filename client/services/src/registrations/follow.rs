@@ -4,7 +4,8 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::time::{Duration, Instant, SystemTime};
 
-use berth_futures::pace::Backoff;
+use berth_futures::pace::{Backoff, jittered};
+use berth_futures::slack;
 use berth_sdk::{EngineClient, EtcdClient, Failures, GetOptions, KeysCall, SdkError};
 use berth_wire::etcd::Node;
 use tokio::time::sleep;
@@ -231,6 +232,11 @@ async fn monitor_quorum(store: &EtcdClient, services: &SharedServiceCache) {
                     tracing::info!("the store has a majority again, DNS answers are up to date");
                 }
                 sleep(time_until_aligned_tick(QUORUM_CHECK_INTERVAL)).await;
+
+                while let Some(age) = age_of_recent_write(services) {
+                    last = last.max(SystemTime::now() - age);
+                    sleep(QUORUM_CHECK_INTERVAL - age).await;
+                }
             }
             Err(error) => {
                 if services.set_stale(Some(last)) {
@@ -239,10 +245,16 @@ async fn monitor_quorum(store: &EtcdClient, services: &SharedServiceCache) {
                         "the store has no majority or denies access, DNS answers may be stale"
                     );
                 }
-                sleep(STALE_QUORUM_CHECK_INTERVAL).await;
+                sleep(jittered(STALE_QUORUM_CHECK_INTERVAL) + slack::current()).await;
             }
         }
     }
+}
+
+/// How long ago this process has written to the store, if that stands in for a check of the quorum.
+fn age_of_recent_write(services: &SharedServiceCache) -> Option<Duration> {
+    let age = services.quorum_confirmed.borrow().as_ref()?.elapsed();
+    (age < QUORUM_CHECK_INTERVAL).then_some(age)
 }
 
 /// Periodically rechecks the reachability of other hosts' bridge addresses.

@@ -15,7 +15,7 @@ use super::cache::{DOCUMENT_TIMEOUT, Endpoint, Host, parse_endpoint};
 use super::claims::{AddressClaim, AddressOwner};
 use crate::announce::{InstanceDocument, PortDocument, STATE_HEALTHY, STATE_IGNORED};
 use crate::network::Target;
-use crate::reachability::{Reachability, bridge_reachability, own_network_namespace_id};
+use crate::reachability::{Reachability, own_network_namespace_id, reachability_of_each};
 
 /// Starts the ID of the check that stands for a container's health check. An app cannot choose such an ID.
 const HEALTH_CHECK_PREFIX: &str = "_container_health:";
@@ -398,18 +398,13 @@ impl Instance {
 
 /// Looks up each bridge address in this host's routing table.
 pub(super) fn check_reachability(bridge_addresses: BTreeSet<(String, Ipv4Addr)>) -> ReachabilityMap {
-    let mut networks: BTreeMap<String, Vec<Ipv4Addr>> = BTreeMap::new();
-    for (network, address) in bridge_addresses {
-        networks.entry(network).or_default().push(address);
-    }
-    let routes = networks.into_iter().flat_map(|(network, addresses)| {
-        let reachability = bridge_reachability(&network, &addresses);
-        let routes = addresses.into_iter().zip(reachability);
-        routes
-            .map(move |(address, reachability)| ((network.clone(), address), reachability))
-            .collect::<Vec<_>>()
-    });
-    routes.collect_map()
+    let pairs = Vec::from_iter(
+        bridge_addresses
+            .iter()
+            .map(|(network, address)| (network.as_str(), *address)),
+    );
+    let reachability = reachability_of_each(&pairs);
+    bridge_addresses.into_iter().zip(reachability).collect_map()
 }
 
 /// Parses the JSON metadata of service instances from store nodes, and checks whether this host can

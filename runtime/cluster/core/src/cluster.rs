@@ -67,6 +67,7 @@ pub(crate) mod alerts;
 mod all_hosts;
 mod ca_rotation;
 mod clocks;
+mod crowd;
 mod data;
 mod duplicate;
 pub(crate) mod history;
@@ -534,6 +535,8 @@ impl Cluster {
 
         // The host's lease, and its reports about itself.
         agents.spawn(boxed(Arc::clone(&joined.heartbeat).run()));
+        let registrations = Arc::clone(&self.problems.registrations);
+        agents.spawn(boxed(Arc::clone(&joined.heartbeat).confirm_quorum_to(registrations)));
         agents.spawn(boxed(agent::events::watch_engine_events(Arc::clone(&joined.agent))));
         agents.spawn(boxed(report_status(
             joined.heartbeat.client.clone(),

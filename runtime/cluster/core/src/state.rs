@@ -6,6 +6,7 @@ mod lag;
 pub(crate) mod recovery;
 mod services;
 pub(crate) mod view;
+mod view_pace;
 mod write_errors;
 
 use std::sync::Arc;

@@ -22,6 +22,7 @@ mod local_part;
 mod mtu_search;
 mod overlay_request;
 mod overlays;
+mod probe_alarm;
 mod probe_pace;
 mod prober;
 mod service_names;

@@ -24,6 +24,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::os::fd::AsFd;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
 
 use berth_wire::network::{Backend, HostNetwork, Mode, host_mac};
 
@@ -39,6 +40,9 @@ pub(crate) use userspace::fuzz;
 
 /// Netlink requests per write, so that their acknowledgements fit into the default receive buffer.
 const MAX_BATCH_REQUESTS: usize = 128;
+
+/// Times the number of peers: how long a repair relies on the neighbour tables, which only a person changes.
+const NEIGHBOUR_TRUST_PER_PEER: Duration = Duration::from_millis(500);
 
 /// The word in the alias of an encrypted device.
 const ENCRYPTED: &str = "encrypted";
@@ -90,6 +94,8 @@ struct Applied {
     changes: InterfaceMonitor,
     /// Whether a notification that was taken from `changes` may have had another cause than [`Self::update`].
     may_differ: bool,
+    /// When the neighbour tables must be read again, even without a notification.
+    neighbours_due: Instant,
 }
 
 impl Applied {
@@ -178,10 +184,11 @@ impl Tunnel {
             && has_same_settings(&previous, network)
             && applied.update(&previous, network).is_ok()
         {
-            state.applied = Some(applied);
+            let applied = state.applied.insert(applied);
             if previous.peers == network.peers {
                 return Ok(());
             }
+            applied.neighbours_due = Instant::now();
         }
         self.reconcile(&mut state, network).map(drop)
     }
@@ -230,13 +237,20 @@ impl Tunnel {
         let mut changed = self.configure_device(socket, &link, network)?;
 
         let failed = || ExecError::io("setting the routes of the cluster network");
-        changed |= neighbours::reconcile(socket, link.index, network).map_err(failed())?;
 
-        // Reading all routes is skipped if no notification has arrived since they were last set.
-        let (may_differ, changes) = match applied {
-            Some(mut applied) => (applied.changes.has_changes() || applied.may_differ, applied.changes),
-            None => (true, InterfaceMonitor::subscribe_with_routes().map_err(failed())?),
+        // Reading all routes and neighbours is skipped if no notification has arrived since they were last set.
+        let now = Instant::now();
+        let (may_differ, changes, mut neighbours_due) = match applied {
+            Some(mut applied) => {
+                let may_differ = applied.changes.has_changes() || applied.may_differ;
+                (may_differ, applied.changes, applied.neighbours_due)
+            }
+            None => (true, InterfaceMonitor::subscribe_with_routes().map_err(failed())?, now),
         };
+        if may_differ || neighbours_due <= now {
+            changed |= neighbours::reconcile(socket, link.index, network).map_err(failed())?;
+            neighbours_due = now + NEIGHBOUR_TRUST_PER_PEER * u32::try_from(network.peers.len()).unwrap_or_default();
+        }
         if may_differ {
             changed |= routes::reconcile(socket, link.index, network).map_err(failed())?;
         }
@@ -253,6 +267,7 @@ impl Tunnel {
             device: link.index,
             changes,
             may_differ: false,
+            neighbours_due,
         });
         Ok(changed)
     }

@@ -18,7 +18,7 @@ use crate::agent::ports::is_taken;
 use crate::cluster::JoinedHost;
 use crate::error::ClusterError;
 use crate::network::path::{PathEnd, explain_path};
-use crate::network::report::{LocalReport, LocalReports, build_report};
+use crate::network::report::{LocalReport, LocalReports, build_report, build_report_of};
 use crate::state::WRITE_TIMEOUT;
 use crate::transport::engine_api::RESPONSE_TIMEOUT;
 
@@ -35,6 +35,8 @@ const MAX_CHECKED_PORTS: usize = 100;
 pub(super) struct ReportQuery {
     #[serde(default)]
     probe: BoolQueryParam,
+    /// The ID of the only host to ask and describe.
+    host: Option<String>,
     /// Between hosts: the store index of a change of mode to wait for.
     index: Option<u64>,
     /// Between hosts: the ports that a deploy is about to publish, separated by commas.
@@ -55,7 +57,14 @@ struct SettingRequest {
 }
 
 pub(super) async fn report(InCluster(joined): InCluster, Query(query): Query<ReportQuery>) -> ApiResult {
-    json_response(&collect_report(&joined, query.probe.0, |_| true).await?)
+    let Some(only) = query.host.as_deref().map(HostId::new) else {
+        return json_response(&collect_report(&joined, query.probe.0, |_| true).await?);
+    };
+
+    let responses = collect_responses(&joined, query.probe.0, |host| *host == only).await?;
+    json_response(&build_report_of(&joined.store.snapshot(), &responses, |host| {
+        *host == only
+    }))
 }
 
 /// Serves another host's request for this host's part of the report. With `ports`, it says only which of them are
@@ -180,16 +189,24 @@ async fn collect_report(
     probe: bool,
     is_selected: impl Fn(&HostId) -> bool,
 ) -> Result<NetworkReport, ClusterError> {
+    let responses = collect_responses(joined, probe, is_selected).await?;
+    Ok(build_report(&joined.store.snapshot(), &responses))
+}
+
+/// Asks no host while the network is off.
+async fn collect_responses(
+    joined: &JoinedHost,
+    probe: bool,
+    is_selected: impl Fn(&HostId) -> bool,
+) -> Result<LocalReports, ClusterError> {
     joined.store.wait_for_initial_sync().await;
     joined.store.require_synced()?;
-    let view = joined.store.snapshot();
-    if view.network.mode() == Mode::Off {
-        return Ok(build_report(&view, &LocalReports::new()));
+    if joined.store.snapshot().network.mode() == Mode::Off {
+        return Ok(LocalReports::new());
     }
 
     let limit = if probe { PROBE_TIMEOUT } else { RESPONSE_TIMEOUT };
-    let responses = query_hosts(joined, &format!("probe={probe}"), limit, is_selected).await;
-    Ok(build_report(&view, &responses))
+    Ok(query_hosts(joined, &format!("probe={probe}"), limit, is_selected).await)
 }
 
 /// Requests the reports of the selected live hosts concurrently.

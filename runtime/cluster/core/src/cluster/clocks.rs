@@ -41,7 +41,7 @@ impl JoinedHost {
             return None;
         }
 
-        let view = self.last_known_view().await.unwrap_or_default();
+        let view = self.last_known_view_for(transport).await.unwrap_or_default();
         self.compare_clocks(transport, &self.clock_sample(&view)).await;
         let own = OwnHost {
             id: Some(self.identity.id.clone()),

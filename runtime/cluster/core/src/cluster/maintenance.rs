@@ -6,14 +6,16 @@ use std::time::Duration;
 
 use berth_cluster_model::{Changes, Scope, version};
 use berth_sdk::query_of;
+use berth_services::announce::LEASE_HEARTBEAT_INTERVAL;
 use berth_upgrade::cluster::host_config_format;
 use berth_wire::cluster::{HOSTS_KEY, HostDocument};
 use bytes::Bytes;
 use http::{Method, Request, header};
 use http_body_util::Full;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use super::addresses::{detect_advertise_address, is_local_address};
+use super::crowd::Crowd;
 use super::renewal::{renew_host_certificate, sync_ca_certificate};
 use super::{Cluster, JoinedHost};
 use crate::error::ClusterError;
@@ -27,6 +29,8 @@ use crate::transport::tls::{PeerService, PeerTransport};
 
 /// Interval between runs of the maintenance loop while the hosts are unchanged.
 const POLL_INTERVAL: Duration = Duration::from_secs(3);
+/// The same on a gateway of a large cluster while it renews its lease, which shows that its address and certificate work.
+const CALM_INTERVAL: Duration = Duration::from_secs(15);
 /// Delay that coalesces a burst of changes into one check.
 const DEBOUNCE: Duration = Duration::from_millis(500);
 /// Timeout for a request to another host's store.
@@ -53,25 +57,31 @@ struct PendingRestarts {
 }
 
 /// Runs the maintenance loop until the host leaves the cluster, or turns out to be a clone (a machine with a copy of
-/// another host's disk). A round begins when a host's record or faults change, and at least every [`POLL_INTERVAL`].
+/// another host's disk). A round begins when a host's record or faults change, and otherwise at an interval.
 pub(super) async fn run(cluster: Weak<Cluster>, joined: Arc<JoinedHost>) {
     let mut last = Arc::<View>::default();
     let mut address = AddressState::Unchanged;
     let mut is_ca_synced = false;
     let mut conflicts = Vec::new();
     let mut pending = PendingRestarts::default();
+    let mut calm_until = Instant::now();
+    let mut crowd = Crowd::default();
 
     loop {
         let has_changed = |view: &View| {
             let changes = Changes::between(&last, view);
             (last.reloads != view.reloads || changes.touch_hosts() || changes.touch_faults()).then_some(())
         };
-        joined.store.wait_for_cached_state(POLL_INTERVAL, has_changed).await;
+        let change = joined.store.wait_for_cached_state(POLL_INTERVAL, has_changed).await;
+        if change.is_none() && Instant::now() < calm_until && is_calm(&joined) {
+            continue;
+        }
+        calm_until = Instant::now() + CALM_INTERVAL;
+
         // This does not wait for the other steps, since the host may be stopped right after a deploy.
         let noted_version = note_version(&joined);
         sleep(DEBOUNCE).await;
         last = joined.store.snapshot();
-        joined.transport.note_hosts(last.hosts.len());
 
         let Some(cluster) = cluster.upgrade() else { return };
         if is_cloned_host(&joined).await {
@@ -89,6 +99,7 @@ pub(super) async fn run(cluster: Weak<Cluster>, joined: Arc<JoinedHost>) {
         // All steps run, even if an earlier one fails.
         for result in [
             noted_version,
+            crowd.follow(&joined),
             cluster.refresh_members(&joined),
             cluster.refresh_address(&joined, &mut address, &mut pending),
             cluster.restart_at_new_address(&joined, &mut pending).await,
@@ -100,9 +111,16 @@ pub(super) async fn run(cluster: Weak<Cluster>, joined: Arc<JoinedHost>) {
         ] {
             if let Err(error) = result {
                 tracing::debug!(reason = %error, "maintenance step failed; will retry");
+                calm_until = Instant::now();
             }
         }
     }
+}
+
+/// Whether this is a gateway of a large cluster whose last renewal has succeeded.
+fn is_calm(joined: &JoinedHost) -> bool {
+    let is_renewed = joined.heartbeat.renewed.borrow().elapsed() < LEASE_HEARTBEAT_INTERVAL + DEBOUNCE;
+    is_renewed && joined.transport.is_large() && !joined.identity.local_config().is_member
 }
 
 /// Whether this machine is a clone of a host that still responds at the address recorded for their shared ID.

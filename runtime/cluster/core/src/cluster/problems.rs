@@ -48,7 +48,7 @@ pub(crate) struct Problems {
     /// Changes when the list no longer speaks of this host's cluster.
     voided: watch::Sender<()>,
     is_stopped: AtomicBool,
-    registrations: OnceLock<SharedServiceCache>,
+    pub(super) registrations: Arc<OnceLock<SharedServiceCache>>,
 }
 
 impl Problems {

@@ -44,8 +44,14 @@ impl JoinedHost {
 
     /// The cached state, or after a restart without a majority that of one member.
     pub(crate) async fn last_known_view(&self) -> Option<Arc<View>> {
+        self.last_known_view_for(&self.transport).await
+    }
+
+    /// The same for the caller of `transport`. The listings of many hosts' loops would keep the members from a quorum.
+    pub(super) async fn last_known_view_for(&self, transport: &PeerTransport) -> Option<Arc<View>> {
         match self.store.snapshot() {
             view if view.is_synced => Some(view),
+            _ if transport.must_be_frugal() => None,
             _ => timeout(LOCAL_READ_TIMEOUT, View::read_stale(&self.store.client))
                 .await
                 .ok()?
@@ -101,7 +107,7 @@ impl JoinedHost {
             Some(recent) => recent,
             None => ProbedHosts {
                 rows: self.host_rows_through(transport).await,
-                last_known: self.last_known_view().await.unwrap_or_default(),
+                last_known: self.last_known_view_for(transport).await.unwrap_or_default(),
                 time: Instant::now(),
             },
         };
@@ -128,7 +134,7 @@ impl JoinedHost {
         let rows = if view.is_synced {
             view.host_table_rows(&self.identity.id)
         } else {
-            self.host_rows_of_one_member().await
+            self.host_rows_of_one_member(transport).await
         };
 
         transport.note_hosts(rows.len());
@@ -158,9 +164,8 @@ impl JoinedHost {
     }
 
     /// The hosts as one member of the store knows them, without a quorum. This host is always among them.
-    async fn host_rows_of_one_member(&self) -> Vec<HostRow> {
-        let read = timeout(LOCAL_READ_TIMEOUT, View::read_stale(&self.store.client)).await;
-        let mut view = read.ok().flatten().unwrap_or_default();
+    async fn host_rows_of_one_member(&self, transport: &PeerTransport) -> Vec<HostRow> {
+        let mut view = Arc::unwrap_or_clone(self.last_known_view_for(transport).await.unwrap_or_default());
         let this_host = Arc::new(self.identity.host_record());
         view.state.hosts.insert(self.identity.id.clone(), this_host);
         view.host_table_rows(&self.identity.id)

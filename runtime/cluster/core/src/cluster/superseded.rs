@@ -7,6 +7,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use berth_services::announce::LEASE_HEARTBEAT_INTERVAL;
+use berth_services::follow::time_until_aligned_tick;
 use berth_wire::cluster::HostDocument;
 use berth_wire::ids::HostId;
 use tokio::task::JoinSet;
@@ -32,7 +33,7 @@ pub(super) async fn run(cluster: Weak<Cluster>, joined: Arc<JoinedHost>) {
             tracing::warn!(reason = %error, "cannot change to the restored quorum; will retry");
         }
         drop(cluster);
-        sleep(POLL_INTERVAL).await;
+        sleep(time_until_aligned_tick(POLL_INTERVAL)).await;
     }
 }
 

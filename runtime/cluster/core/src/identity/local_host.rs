@@ -21,6 +21,8 @@ pub(crate) const HOST_PEM_FILE: &str = "host.pem";
 /// The store from `berth recover`, until the member first starts.
 pub(crate) const RECOVERED_STORE_DIR: &str = "recovered-store";
 const HOST_CONFIG_FILE: &str = "host.json";
+/// About how many hosts a large cluster has, as a decimal number. It is only a hint, for the time before the first view.
+const HOST_COUNT_FILE: &str = "host-count";
 /// Upper estimate of the disk space that the cluster directory needs.
 const REQUIRED_DISK_BYTES: usize = 256 << 10;
 
@@ -208,6 +210,16 @@ impl ClusterDir {
     pub(crate) fn write_host_config(&self, host: &LocalHostConfig) -> Result<(), ClusterError> {
         let text = serde_json::to_string_pretty(host).unwrap_or_default();
         self.write(HOST_CONFIG_FILE, &text)
+    }
+
+    /// Zero if it is unknown.
+    pub(crate) fn read_host_count(&self) -> usize {
+        let text = self.read(HOST_COUNT_FILE).unwrap_or_default();
+        text.trim().parse().unwrap_or_default()
+    }
+
+    pub(crate) fn write_host_count(&self, count: usize) -> Result<(), ClusterError> {
+        self.write(HOST_COUNT_FILE, &format!("{count}\n"))
     }
 
     pub(crate) fn read(&self, file: &str) -> Result<String, ClusterError> {

@@ -1,6 +1,6 @@
 //! The lease that shows the other hosts that this one is alive.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use berth_cluster_model::LEASE_DAEMON_STOPPED;
@@ -11,19 +11,22 @@ use berth_sdk::{EtcdClient, SetOptions};
 use berth_services::announce::LEASE_HEARTBEAT_INTERVAL;
 use berth_services::error_codes::{COMPARE_FAILED, KEY_NOT_FOUND};
 use berth_services::follow::{IDLE_CONNECTION_TIMEOUT, time_until_aligned_tick};
+use berth_services::registrations::SharedServiceCache;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
 use crate::agent::AgentState;
 use crate::remedies;
 use crate::state::WRITE_TIMEOUT;
-use crate::transport::relay::Upstreams;
+use crate::transport::relay::{Upstreams, going_first};
 
 /// Lease TTL: a host is lost after this long without a heartbeat. One is sent every
 /// [`LEASE_HEARTBEAT_INTERVAL`], so two may be missed.
 const LEASE_TTL_SECS: u64 = 3 * LEASE_HEARTBEAT_INTERVAL.as_secs();
 /// If a lease renewal takes longer than this, a host that proxies to the store looks for a healthier store member.
 const SLOW_RENEWAL_THRESHOLD: Duration = Duration::from_millis(700);
+/// The same in a large cluster, where the renewals of all hosts queue at the members.
+const SLOW_RENEWAL_THRESHOLD_OF_MANY: Duration = Duration::from_millis(1_500);
 /// Lease TTL after the daemon exits and leaves its containers running.
 const SHUTDOWN_LEASE_TTL_SECS: u64 = 60;
 /// If another process overwrites this host's lease twice within this window, a clone of the host is running.
@@ -50,7 +53,7 @@ impl Heartbeat {
                 .client
                 .clone()
                 .keeping_connections_for(IDLE_CONNECTION_TIMEOUT),
-            renewed: watch::Sender::new(Instant::now()),
+            renewed: upstreams.renewed.clone(),
             agent,
             upstreams,
         }
@@ -82,7 +85,7 @@ impl Heartbeat {
             };
             let started = Instant::now();
             let result = self
-                .probe_members_if_slow(started, store.set(&key, lease, &options))
+                .probe_members_if_slow(started, going_first(store.set(&key, lease, &options)))
                 .await;
 
             match result {
@@ -136,7 +139,12 @@ impl Heartbeat {
         renewal: impl Future<Output = Result<T, E>>,
     ) -> Result<T, E> {
         let mut renewal = std::pin::pin!(renewal);
-        let prompt = timeout_at(started + SLOW_RENEWAL_THRESHOLD + slack::current() / 4, &mut renewal).await;
+        let threshold = if self.upstreams.is_large() {
+            SLOW_RENEWAL_THRESHOLD_OF_MANY
+        } else {
+            SLOW_RENEWAL_THRESHOLD
+        };
+        let prompt = timeout_at(started + threshold + slack::current() / 4, &mut renewal).await;
         if !matches!(prompt, Ok(Ok(_))) {
             self.upstreams.probe_requested.notify_one();
         }
@@ -144,6 +152,16 @@ impl Heartbeat {
         match prompt {
             Ok(result) => result,
             Err(_) => renewal.await,
+        }
+    }
+
+    /// Tells the cache of the registrations about each renewal, which saves it its own checks of the quorum.
+    pub(crate) async fn confirm_quorum_to(self: Arc<Self>, cache: Arc<OnceLock<SharedServiceCache>>) {
+        let mut renewed = self.renewed.subscribe();
+        while renewed.changed().await.is_ok() {
+            if let Some(cache) = cache.get() {
+                cache.confirm_quorum();
+            }
         }
     }
 

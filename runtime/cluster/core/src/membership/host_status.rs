@@ -33,6 +33,8 @@ const DEBOUNCE: Duration = Duration::from_millis(100);
 /// How often load and memory are sampled when nothing else changes, and the engine is listed for changes without
 /// an event.
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(30);
+/// All hosts sample together, so that their reports arrive in one batch. That is between two renewals of the leases.
+const SAMPLE_OFFSET: Duration = Duration::from_secs(1);
 /// No event reports that the missing disk of a volume has arrived.
 const DISK_POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// Minimum absolute and relative change in load average that triggers a new status report. Limits traffic,
@@ -153,7 +155,7 @@ impl Reporter {
         if result.is_err() {
             self.full_listing_due = Instant::now();
         } else if changes.everything {
-            self.full_listing_due = Instant::now() + time_until_aligned_tick(SAMPLE_INTERVAL);
+            self.full_listing_due = Instant::now() + time_until_aligned_tick(SAMPLE_INTERVAL) + SAMPLE_OFFSET;
         }
         if !self.listing.unmounted.is_empty() {
             self.full_listing_due = self.full_listing_due.min(Instant::now() + DISK_POLL_INTERVAL);

@@ -8,6 +8,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
+use berth_services::follow::time_until_aligned_tick;
 use berth_wire::network::HostNetwork;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
@@ -64,7 +65,7 @@ impl NetworkAgent {
         let mut last = None;
         loop {
             self.wait_until_active().await;
-            sleep(POLL_INTERVAL).await;
+            sleep(time_until_aligned_tick(POLL_INTERVAL)).await;
 
             // A current view makes the peers' reports needless, so they are dropped.
             let mut reports = Withdrawals::new();

@@ -111,8 +111,8 @@ impl NetworkAgent {
             for reply in arrivals.replies {
                 prober.on_reply(reply, started.elapsed());
             }
-            for caller in arrivals.callers {
-                prober.on_ping(caller, started.elapsed());
+            for ping in arrivals.pings {
+                prober.on_ping(ping, started.elapsed());
             }
 
             let probes = prober.tick(started.elapsed());

@@ -198,6 +198,15 @@ impl ObservedHost<'_> {
 /// Builds the report, which lists no hosts while the network is off. Hosts without a response are described by their
 /// documents in the store.
 pub(crate) fn build_report(state: &State, responses: &LocalReports) -> NetworkReport {
+    build_report_of(state, responses, |_| true)
+}
+
+/// Like [`build_report`], with only the selected hosts and their faults.
+pub(crate) fn build_report_of(
+    state: &State,
+    responses: &LocalReports,
+    is_selected: impl Fn(&HostId) -> bool,
+) -> NetworkReport {
     let mut report = NetworkReport {
         mode: state.network.mode(),
         range: state.network.setting.as_ref().and_then(|setting| setting.range),
@@ -215,7 +224,7 @@ pub(crate) fn build_report(state: &State, responses: &LocalReports) -> NetworkRe
     }));
     hosts.sort_by(|left, right| left.document.name.cmp(&right.document.name));
 
-    for host in &hosts {
+    for host in hosts.iter().filter(|host| is_selected(host.id)) {
         let name = &host.document.name;
         let status = &host.local.status;
         if let Some(problem) = &status.problem {
@@ -291,6 +300,13 @@ pub(super) mod tests {
             state.apply(&key("tunnels", number), Some(&tunnel.to_string()), 1);
         }
         state
+    }
+
+    #[test]
+    fn report_of_one_host_has_only_its_own_paths() {
+        let report = build_report_of(&split_cluster(), &LocalReports::new(), |host| host.as_str() == "c");
+        assert_eq!(report.problems, ["c: no response from a, b at 2377/udp"]);
+        assert_eq!(report.hosts.len(), 1);
     }
 
     #[test]

@@ -10,26 +10,50 @@ use berth_sdk::{EtcdClient, SdkError};
 use berth_services::follow::{Batch, FeedEnd, FeedRequest, Position};
 use berth_wire::cluster::DIRECTORY;
 use berth_wire::etcd::Node;
-use tokio::sync::watch;
+use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep_until, timeout};
 
 use super::view::{QuorumView, View};
+use super::view_pace::ViewPace;
 use super::{ClusterStore, READ_BACKOFF};
+use crate::transport::tls::MAX_HOSTS_OF_SMALL_CLUSTER;
 
 /// From one attempt to open the feed to the next. It starts over after a feed that has lasted.
 const FEED_BACKOFF: Backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(1));
 /// A feed that is silent for this long is reopened, because the member behind the relay may have died.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(3);
-/// A wait for the view fails once no key has arrived for this long. Long enough to reopen a silent feed.
-const STALL_TIMEOUT: Duration = Duration::from_secs(5);
+/// The same in a large cluster, where each new feed adds a handshake to a member's queue. A gateway there learns of
+/// a dead member from its renewals.
+const IDLE_TIMEOUT_OF_MANY: Duration = Duration::from_secs(6);
+/// The time to reopen a silent feed.
+const REOPEN_TIMEOUT: Duration = Duration::from_secs(2);
 /// After this time a failed quorum read is not repeated, even if keys keep arriving.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(60);
+/// With more unpublished batches, the feed is not read on.
+const MAX_QUEUED_BATCHES: usize = 256;
 
 const FEED: FeedRequest<'static> = FeedRequest {
     key: DIRECTORY,
     idle_timeout: IDLE_TIMEOUT,
     quorum: true,
 };
+
+fn is_large(view: &View) -> bool {
+    view.hosts.len() > MAX_HOSTS_OF_SMALL_CLUSTER as usize
+}
+
+fn idle_timeout(view: &View) -> Duration {
+    if is_large(view) {
+        IDLE_TIMEOUT_OF_MANY
+    } else {
+        IDLE_TIMEOUT
+    }
+}
+
+/// A wait for the view fails once no key has arrived for this long.
+fn stall_timeout(view: &View) -> Duration {
+    idle_timeout(view) + REOPEN_TIMEOUT
+}
 
 /// What the follower reports besides the view, without waking all of its readers.
 #[derive(Debug)]
@@ -80,7 +104,7 @@ impl Follower {
                 Err(error) => tracing::debug!(error = error.chain(), "the hosts of the cluster cannot be read"),
             }
 
-            if started.elapsed() > STALL_TIMEOUT {
+            if started.elapsed() > stall_timeout(&self.views.borrow()) {
                 backoff.reset();
             }
             sleep_until(started + backoff.next_delay()).await;
@@ -89,17 +113,43 @@ impl Follower {
 
     /// Applies one feed until it ends, and returns the position of its last batch.
     async fn follow(&self, from: Option<Position>) -> Result<Option<Position>, SdkError> {
-        let opened = FEED.open(&self.store.clone().with_limit(IDLE_TIMEOUT), from).await?;
+        let idle_timeout = idle_timeout(&self.views.borrow());
+        let request = FeedRequest { idle_timeout, ..FEED };
+
+        let opened = request.open(&self.store.clone().with_limit(idle_timeout), from).await?;
         let mut feed = opened.ok_or_else(no_feed_error)?;
 
+        let (sender, batches) = mpsc::channel::<Batch>(MAX_QUEUED_BATCHES);
+        let reading = async move {
+            while let Some(batch) = feed.next(&self.received).await
+                && sender.send(batch).await.is_ok()
+            {}
+        };
+        Ok(tokio::join!(reading, self.publish_all(batches)).1)
+    }
+
+    /// Publishes the batches, and returns the position of the last. Those that queue up become one.
+    async fn publish_all(&self, mut batches: mpsc::Receiver<Batch>) -> Option<Position> {
         let mut reached = None;
-        while let Some(batch) = feed.next(&self.received).await {
+        let mut pace = ViewPace::new(Instant::now());
+
+        while let Some(mut batch) = batches.recv().await {
+            if !batch.events.is_empty() && is_large(&self.views.borrow()) {
+                let hosts = self.views.borrow().hosts.len();
+                sleep_until(pace.take_turn(hosts, Instant::now())).await;
+                // Only a feed's first batch can be a snapshot.
+                while let Ok(later) = batches.try_recv() {
+                    batch.events.extend(later.events);
+                    batch.position = later.position;
+                }
+            }
+
             let is_first = reached.replace(batch.position).is_none();
             if self.publish(batch, is_first).await.is_none() {
                 break;
             }
         }
-        Ok(reached)
+        reached
     }
 
     /// Applies a batch of store changes to the view, this host's cached cluster state, and then publishes the batch's
@@ -160,7 +210,8 @@ impl ClusterStore {
         let mut work = std::pin::pin!(work);
         loop {
             let before = self.progress.received.load(Ordering::Relaxed);
-            match timeout(STALL_TIMEOUT, &mut work).await {
+            let limit = stall_timeout(&self.snapshot());
+            match timeout(limit, &mut work).await {
                 Ok(result) => return result,
                 Err(_) if self.progress.received.load(Ordering::Relaxed) == before => return None,
                 Err(_) => {}
@@ -197,7 +248,8 @@ impl ClusterStore {
         // The member cannot continue from this position, so wait for the view to be reloaded, and ask again.
         if end == Some(FeedEnd::Snapshot) {
             let is_reloaded = |view: &View| (view.reloads != reloads).then_some(());
-            self.wait_for_cached_state(STALL_TIMEOUT, is_reloaded).await;
+            let limit = stall_timeout(&self.snapshot());
+            self.wait_for_cached_state(limit, is_reloaded).await;
             let from = *self.progress.position.borrow();
             end = FEED.read_end(client, from).await?;
         }

@@ -13,6 +13,7 @@ use berth_access::{Arrival, Connecting, StoreConnector, WebPages};
 use berth_futures::pace::{Backoff, max_probe_pause};
 use berth_futures::slack;
 use berth_sdk::{Endpoint, EtcdClient};
+use berth_services::announce::LEASE_HEARTBEAT_INTERVAL;
 use berth_wire::access::{ClientInfo, Identity};
 use berth_wire::cluster::HOSTS_KEY;
 use berth_wire::ids::HostId;
@@ -22,7 +23,7 @@ use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _, copy_bidirectional};
 use tokio::net::{TcpListener, TcpStream, UnixStream};
 use tokio::sync::{Mutex, Notify, watch};
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout_at};
 use tokio_rustls::client::TlsStream;
 
 use crate::error::ClusterError;
@@ -42,6 +43,23 @@ const LISTEN_BACKLOG: i32 = 2_048;
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 /// After this long without a reason to probe, in which two renewals have passed, the pauses start over.
 const CALM_PERIOD: Duration = Duration::from_secs(6);
+/// A gateway of a large cluster stays with a slow member for this long after its last renewal. That leaves time for
+/// one through another member before the lease ends.
+const SLOW_MEMBER_TIMEOUT: Duration = Duration::from_millis(5_500);
+/// Without a renewal for this long the lease is gone, so a change is no longer urgent.
+const LOST_LEASE_AGE: Duration = LEASE_HEARTBEAT_INTERVAL.saturating_mul(3);
+/// The gateway then gives each member this long.
+const MIN_STAY: Duration = Duration::from_secs(15);
+
+tokio::task_local! {
+    /// Set while a task renews the host's lease.
+    static IS_RENEWAL: ();
+}
+
+/// Makes a request whose connection does not wait for the gateway's others.
+pub(crate) async fn going_first<T>(request: impl Future<Output = T>) -> T {
+    IS_RENEWAL.scope((), request).await
+}
 
 /// The proxy through which a non-member host reaches the cluster's store. Dropping it closes its connections.
 #[derive(Debug)]
@@ -71,10 +89,14 @@ pub(crate) struct Upstreams {
     pub(crate) announced: watch::Sender<Option<(HostId, String)>>,
     /// Address of the store member that the proxy currently forwards to; empty before the first connection.
     current: watch::Sender<String>,
+    /// When the gateway has last changed its member, or else has started.
+    changed_at: watch::Sender<Instant>,
     /// Random index of the first member to try, so that different hosts' proxies spread across the members.
     offset: usize,
     /// Notified when a request to the store has failed or is slow.
     pub(crate) probe_requested: Notify,
+    /// When the host's lease was last renewed; initially the daemon's start time.
+    pub(crate) renewed: watch::Sender<Instant>,
     /// Held while one of Berth's own connections is opened, in a large cluster. Otherwise those of all gateways would queue
     /// at a member until they time out.
     dialing: Mutex<()>,
@@ -104,11 +126,16 @@ impl Relay {
 
 impl RelayHandle {
     /// Forwards a client's connection until it closes.
-    pub async fn forward(mut self, mut stream: impl AsyncRead + AsyncWrite + Send + Unpin, client: ClientInfo) {
+    pub async fn forward(self, stream: impl AsyncRead + AsyncWrite + Send + Unpin, client: ClientInfo) {
+        let goes_first = false;
+        self.forward_until_stopped(stream, client, goes_first).await;
+    }
+
+    async fn forward_until_stopped(mut self, mut stream: impl Duplex, client: ClientInfo, goes_first: bool) {
         tokio::select! {
             biased;
             _ = self.running.changed() => {}
-            result = self.upstreams.forward(&mut stream, &client) => if let Err(error) = result {
+            result = self.upstreams.forward(&mut stream, &client, goes_first) => if let Err(error) = result {
                 tracing::debug!(%error, "a connection to the cluster's store ended");
             },
         }
@@ -119,9 +146,19 @@ impl StoreConnector for RelayHandle {
     fn connect(&self, client: ClientInfo) -> Connecting<'_> {
         Box::pin(async move {
             let (ours, theirs) = UnixStream::pair()?;
-            berth_futures::spawn(self.clone().forward(ours, client));
+            let goes_first = IS_RENEWAL.try_get().is_ok();
+            berth_futures::spawn(self.clone().forward_until_stopped(ours, client, goes_first));
             Ok(theirs)
         })
+    }
+}
+
+/// Until when a gateway of a large cluster waits for a member that is not healthy.
+fn stay_until(renewed_at: Instant, changed_at: Instant, now: Instant) -> Instant {
+    if now < renewed_at + LOST_LEASE_AGE {
+        renewed_at + SLOW_MEMBER_TIMEOUT
+    } else {
+        changed_at + MIN_STAY
     }
 }
 
@@ -181,8 +218,10 @@ impl Upstreams {
             members: watch::Sender::new(members),
             announced: watch::Sender::default(),
             current: watch::Sender::default(),
+            changed_at: watch::Sender::new(Instant::now()),
             offset: random_id()?.bytes().map(usize::from).sum(),
             probe_requested: Notify::new(),
+            renewed: watch::Sender::new(Instant::now()),
             dialing: Mutex::default(),
         })
     }
@@ -194,6 +233,11 @@ impl Upstreams {
         self.announced.send_replace(None);
         self.members.send_replace(members);
         self.current.send_replace(current);
+    }
+
+    /// See [`PeerTransport::is_large`].
+    pub(crate) fn is_large(&self) -> bool {
+        self.transport.is_large()
     }
 
     /// All members in the order in which they are tried: the current one first.
@@ -231,7 +275,7 @@ impl Upstreams {
     /// Connects a client of this gateway to the first member of the store that accepts it, and copies in both
     /// directions. `info` says who the client is. Returns when either side closes, or the gateway changes to another
     /// member, so that the client reconnects.
-    async fn forward(&self, mut client: &mut dyn Duplex, info: &ClientInfo) -> io::Result<()> {
+    async fn forward(&self, mut client: &mut dyn Duplex, info: &ClientInfo, goes_first: bool) -> io::Result<()> {
         // The check consumes the start of the request, so the member must get these bytes first.
         let is_anonymous_http = info.identity == Identity::Anonymous && info.url.starts_with("http:");
         let consumed_bytes = match info.address.filter(|_| is_anonymous_http) {
@@ -243,7 +287,7 @@ impl Upstreams {
         };
 
         let is_own = info.identity == Identity::Host;
-        let turn = if is_own && self.transport.is_large() {
+        let turn = if is_own && !goes_first && self.transport.is_large() {
             Some(self.dialing.lock().await)
         } else {
             None
@@ -305,7 +349,8 @@ impl Upstreams {
                 backoff.reset();
             }
 
-            self.use_healthiest().await;
+            let waits_for_renewal = self.transport.is_large();
+            self.choose_member(waits_for_renewal).await;
             backoff.set_max_delay(max_probe_pause(self.transport.hosts()));
             sleep(backoff.next_delay() + slack::current() / 4).await;
         }
@@ -313,14 +358,29 @@ impl Upstreams {
 
     /// Stays with a healthy member, or else switches to the best. Returns whether that one is healthy.
     pub(crate) async fn use_healthiest(self: &Arc<Self>) -> bool {
+        let waits_for_renewal = false;
+        self.choose_member(waits_for_renewal).await
+    }
+
+    /// Like [`Self::use_healthiest`]. With `waits_for_renewal`, a slow member first gets the time that the lease allows.
+    async fn choose_member(self: &Arc<Self>, waits_for_renewal: bool) -> bool {
         let mut candidates = self.candidates().into_iter().enumerate();
         let Some((order, first)) = candidates.next() else {
             return false;
         };
 
         // Among equally healthy members the earlier candidate wins, and the first is the current one.
+        let mut renewed = self.renewed.subscribe();
         let first_health = self.health(&first).await;
-        let mut best = (first_health, order, first.clone());
+        if first_health != MemberHealth::Healthy && waits_for_renewal {
+            // The member may only be busy with the other gateways, and a change would add ten handshakes to that.
+            let deadline = stay_until(*renewed.borrow(), *self.changed_at.borrow(), Instant::now());
+            if timeout_at(deadline, renewed.changed()).await.is_ok() && first_health == MemberHealth::Reachable {
+                return false;
+            }
+        }
+
+        let mut best = (first_health, order, first);
         let mut probes = JoinSet::new();
         for (order, address) in candidates.filter(|_| best.0 != MemberHealth::Healthy) {
             let upstreams = Arc::clone(self);
@@ -341,13 +401,9 @@ impl Upstreams {
         };
         let is_change = address != *self.current.borrow();
         if is_worth_it && is_change {
-            // The first probe may have met a burst, such as the renewals of all hosts, that the later ones have missed.
-            let gets_second_chance = self.transport.is_large() && first_health == MemberHealth::Reachable;
-            if gets_second_chance && address != first && self.health(&first).await == MemberHealth::Healthy {
-                return true;
-            }
             tracing::info!(member = address, "the gateway uses another member of the store");
             self.current.send_replace(address);
+            self.changed_at.send_replace(Instant::now());
         }
         health == MemberHealth::Healthy
     }
@@ -369,6 +425,15 @@ impl Upstreams {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn gateway_leaves_a_member_in_time_for_its_lease_and_otherwise_rarely() {
+        let start = Instant::now();
+        let at = |millis: u64| start + Duration::from_millis(millis);
+        for (renewed, changed, now, until) in [(60_000, 59_000, 64_500, 65_500), (0, 59_000, 64_500, 74_000)] {
+            assert_eq!(stay_until(at(renewed), at(changed), at(now)), at(until));
+        }
+    }
 
     #[tokio::test]
     async fn client_waits_until_it_closes_both_directions() {

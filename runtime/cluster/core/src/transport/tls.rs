@@ -32,7 +32,7 @@ use crate::identity::local_host::{CA_CERT_FILE, ClusterDir, HOST_PEM_FILE};
 pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_millis(1_000);
 
 /// With up to this many hosts, timeouts are fixed, and a gateway opens its connections at once.
-const MAX_HOSTS_OF_SMALL_CLUSTER: u32 = 20;
+pub(crate) const MAX_HOSTS_OF_SMALL_CLUSTER: u32 = 20;
 
 /// Number of resumable TLS sessions cached per host.
 const SESSION_CACHE_SIZE: usize = 8;
@@ -121,10 +121,13 @@ fn certificate_error(error: &(dyn std::error::Error + 'static)) -> ClusterError 
 
 impl PeerTransport {
     pub(crate) fn open(dir: ClusterDir) -> Result<Self, ClusterError> {
+        let turns = Turns::new();
+        turns.note_hosts(dir.read_host_count());
+
         Ok(Self {
             current: Arc::new(Mutex::new(Arc::new(load_configs(&dir)?))),
             dir,
-            turns: Arc::new(Turns::new()),
+            turns: Arc::new(turns),
             is_background: false,
         })
     }
@@ -140,6 +143,11 @@ impl PeerTransport {
     /// Tells the transport of a cluster of at least this size, which bounds its pauses.
     pub(crate) fn note_hosts(&self, count: usize) {
         self.turns.note_hosts(count);
+    }
+
+    /// Whether this is a background transport in a large cluster, whose callers must not read the whole state.
+    pub(crate) fn must_be_frugal(&self) -> bool {
+        self.is_background && self.is_large()
     }
 
     /// Whether the cluster has enough hosts to overload a member with their retries.

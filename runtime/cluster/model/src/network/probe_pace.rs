@@ -1,5 +1,7 @@
 //! How often a host pings each peer. The intervals grow in a large cluster, so that a host sends about 25 pings a
 //! second at most while all peers reply. There the two hosts of a pair also share their pings, which halves that.
+//!
+//! Once too many hosts run endpoints for all to watch all closely, each watches only the next, and raises an alarm.
 
 use std::time::Duration;
 
@@ -7,10 +9,10 @@ use std::time::Duration;
 pub(super) const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// With up to this many peers, no interval grows.
 pub(super) const MAX_PEERS_AT_FULL_PACE: usize = 20;
+/// A host that runs an endpoint gets a ping this often, from all peers or else from its watcher.
+const MAX_WATCH_INTERVAL: Duration = Duration::from_secs(2);
 /// Into how many groups a large cluster divides its full-size pings.
 const CHECK_PHASES: u8 = 20;
-/// From this interval on, a peer's ping stands in for one to it.
-const MIN_SHARED_INTERVAL: Duration = Duration::from_millis(2_500);
 /// A ping that follows the peer's last one sooner is a retry, so the reply to that one may have been lost.
 pub(super) const MIN_REGULAR_GAP: Duration = Duration::from_secs(2);
 /// How much longer than the interval a host waits for the peer's next ping. The peer is then first, and stays so.
@@ -19,15 +21,18 @@ const SHARING_SLACK: Duration = Duration::from_secs(1);
 /// The times between pings to one peer.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Pace {
-    /// If it runs an endpoint. A dead host is still noticed before it loses its lease.
-    pub(super) endpoint: Duration,
-    /// If it runs none. After 10 s of silence, WireGuard would send a keepalive instead.
-    pub(super) idle: Duration,
+    /// If it is watched. A dead host is then noticed before it loses its lease.
+    watched: Duration,
+    /// If it is not. After 10 s of silence, WireGuard would send a keepalive instead.
+    unwatched: Duration,
     /// If it has no lease and has long been silent.
     pub(super) lost: Duration,
     /// Between full-size pings, each of which comes with a small one.
     check: Duration,
-    is_large: bool,
+    /// Whether the host watches only one peer, instead of all that run an endpoint.
+    pub(super) watches_one: bool,
+    /// Whether the peers' pings can stand in for the host's own. It must then look for them at each retry interval.
+    pub(super) is_large: bool,
 }
 
 impl Pace {
@@ -38,20 +43,18 @@ impl Pace {
             let percent = (100 * count / MAX_PEERS_AT_FULL_PACE).max(100);
             u32::try_from(percent).map_or(interval, |percent| interval * percent / 100)
         };
-        let idle = scale(seconds(5), peers);
+        let watched = scale(seconds(1), busy);
+        let unwatched = scale(seconds(5), peers);
+        let watches_one = watched > MAX_WATCH_INTERVAL;
         Self {
-            endpoint: scale(seconds(1), busy).min(seconds(4)),
-            idle: idle.min(seconds(9)),
+            watched: watched.min(MAX_WATCH_INTERVAL),
+            unwatched: unwatched.min(seconds(9)),
             lost: scale(RETRY_INTERVAL, peers),
             // A host whose own link has shrunk still learns that soon, from one of its many peers.
-            check: scale(idle, peers),
+            check: scale(unwatched, peers),
+            watches_one,
             is_large: peers > MAX_PEERS_AT_FULL_PACE,
         }
-    }
-
-    /// Whether the peers' pings can stand in for the host's own. It must then look for them at each retry interval.
-    pub(super) fn shares_pings(&self) -> bool {
-        self.is_large
     }
 
     /// When the next full-size ping to a peer is due. In a large cluster each peer has its own part of the interval, so
@@ -67,10 +70,12 @@ impl Pace {
     }
 
     /// When to ping a peer that has replied to the last ping. `heard_at` is the time of its own last regular one.
-    pub(super) fn next_ping(&self, runs_endpoint: bool, sent_at: Duration, heard_at: Option<Duration>) -> Duration {
-        let interval = if runs_endpoint { self.endpoint } else { self.idle };
-        let stand_in =
-            heard_at.filter(|heard_at| *heard_at > sent_at && self.is_large && interval >= MIN_SHARED_INTERVAL);
-        stand_in.map_or(sent_at + interval, |heard_at| heard_at + interval + SHARING_SLACK)
+    pub(super) fn next_ping(&self, is_watched: bool, sent_at: Duration, heard_at: Option<Duration>) -> Duration {
+        if is_watched {
+            return sent_at + self.watched;
+        }
+
+        let stand_in = heard_at.filter(|heard_at| *heard_at > sent_at && self.is_large);
+        stand_in.map_or(sent_at, |heard_at| heard_at + SHARING_SLACK) + self.unwatched
     }
 }

@@ -11,6 +11,7 @@ use super::Balancer;
 use super::host_network::{max_mtu, usable_tunnels};
 use super::hosts::HostDocuments;
 use super::mtu_search::{MIN_MTU, MtuSearch};
+use super::probe_alarm;
 use super::probe_pace::{MAX_PEERS_AT_FULL_PACE, MIN_REGULAR_GAP, Pace, RETRY_INTERVAL};
 use crate::schema::{State, Stored};
 
@@ -25,6 +26,8 @@ const MAX_MISSES: u32 = 4;
 /// After this many misses under a lease (10 s), a peer is delisted. A dead host loses its lease sooner, and so causes
 /// no store writes.
 const MAX_LEASED_MISSES: u32 = 20;
+/// How many silent peers get a retry at once. The others wait, so that an overload does not multiply the pings.
+const MAX_RETRIES_PER_TICK: usize = MAX_PEERS_AT_FULL_PACE;
 /// The size of a small ping, in bytes.
 const SMALL_SIZE: u32 = 64;
 
@@ -40,7 +43,12 @@ struct PeerProbes {
     host: Option<HostId>,
     has_lease: bool,
     runs_endpoint: bool,
+    is_watched: bool,
+    /// Whether an alarm about it has arrived since the last ping.
+    is_suspected: bool,
     sent_at: Duration,
+    /// Until then its retry waits for those of other peers.
+    held_until: Duration,
     /// When the peer's last ping has arrived, and its last one that was no retry.
     pinged_at: Option<Duration>,
     heard_at: Option<Duration>,
@@ -56,19 +64,25 @@ struct PeerProbes {
 
 impl PeerProbes {
     fn due(&self, pace: &Pace) -> Duration {
-        if self.misses >= MAX_LEASED_MISSES && !self.has_lease {
+        let due = if self.misses >= MAX_LEASED_MISSES && !self.has_lease {
             aligned(self.sent_at + pace.lost)
-        } else if self.is_silent || self.search.is_some() {
+        } else if self.is_silent || self.is_suspected || self.search.is_some() {
             aligned(self.sent_at + RETRY_INTERVAL)
         } else {
-            aligned(pace.next_ping(self.runs_endpoint, self.sent_at, self.heard_at)).min(self.check_at)
-        }
+            aligned(pace.next_ping(self.is_watched, self.sent_at, self.heard_at)).min(self.check_at)
+        };
+        due.max(self.held_until)
+    }
+
+    fn is_down(&self) -> bool {
+        self.misses >= MAX_MISSES
     }
 }
 
 /// One host's probes. All times are monotonic.
 #[derive(Debug)]
 pub struct Prober {
+    own_number: u8,
     peers: BTreeMap<u8, PeerProbes>,
     reachable: BTreeSet<u8>,
     /// Listed without a reply, until they are found silent: a large cluster's free numbers, the peers that have since
@@ -82,6 +96,7 @@ pub struct Prober {
     endpoints: SharedMap<HostId, i32>,
     sequence: u16,
     ticked_at: Duration,
+    next_alarm_at: Duration,
     max_mtu: u32,
     mtu: u32,
     /// During an attempt to raise the MTU: the largest size that no peer has ruled out.
@@ -95,6 +110,7 @@ impl Prober {
     #[must_use]
     pub fn new(max_mtu: u32, mtu: u32, reachable: BTreeSet<u8>) -> Self {
         Self {
+            own_number: 0,
             peers: BTreeMap::new(),
             reachable,
             presumed: BTreeSet::new(),
@@ -104,6 +120,7 @@ impl Prober {
             endpoints: SharedMap::default(),
             sequence: 0,
             ticked_at: Duration::ZERO,
+            next_alarm_at: Duration::ZERO,
             max_mtu,
             mtu: if mtu < MIN_MTU { max_mtu } else { mtu.min(max_mtu) },
             trial: None,
@@ -148,7 +165,19 @@ impl Prober {
             self.peers.len(),
             self.peers.values().filter(|peer| peer.runs_endpoint).count(),
         );
+        self.choose_watched();
         true
+    }
+
+    /// Marks the peers that get the most frequent pings. A host that watches only one takes the next by number that is
+    /// up, so each host has one watcher.
+    fn choose_watched(&mut self) {
+        let mut ring = self.peers.range(self.own_number..).chain(&self.peers);
+        let next = ring.find(|(_, peer)| !peer.is_down()).map(|(number, _)| *number);
+
+        for (number, peer) in &mut self.peers {
+            peer.is_watched = peer.runs_endpoint && (!self.pace.watches_one || next == Some(*number));
+        }
     }
 
     /// Returns whether a host has got its first endpoint or lost its last.
@@ -180,6 +209,7 @@ impl Prober {
     fn set_hosts(&mut self, state: &State, host: &HostId, now: Duration) {
         let is_on = state.network.active_range().is_some();
         let mut previous = std::mem::take(&mut self.peers);
+        self.own_number = state.network.number_of(host).unwrap_or_default();
         for (number, tunnel) in usable_tunnels(state).filter(|(_, tunnel)| is_on && tunnel.host != *host) {
             // If a number now belongs to a different host, forget the probe results of its former holder.
             let mut known = previous.remove(&number);
@@ -230,7 +260,9 @@ impl Prober {
         for number in network.peers.keys() {
             self.peers.entry(*number).or_default().runs_endpoint = true;
         }
+        self.own_number = network.number;
         self.pace = Pace::new(self.peers.len(), self.peers.len());
+        self.choose_watched();
     }
 
     /// Counts these peers as down until they reply.
@@ -247,9 +279,48 @@ impl Prober {
             self.start_trial(now);
         }
 
+        self.hold_back_retries(now);
         let due = self.end_due_rounds(now);
         self.collect_results(now);
-        self.start_rounds(&due, now)
+
+        let mut probes = self.raise_alarm(now);
+        self.choose_watched();
+        probes.extend(self.start_rounds(&due, now));
+        probes
+    }
+
+    /// Leaves the retries that have waited longest due. The others count no miss meanwhile.
+    fn hold_back_retries(&mut self, now: Duration) {
+        let peers = self.peers.values_mut();
+        let mut retries = Vec::from_iter(peers.filter(|peer| peer.is_silent && peer.due(&self.pace) <= now));
+        retries.sort_by_key(|peer| peer.sent_at);
+
+        for peer in retries.into_iter().skip(MAX_RETRIES_PER_TICK) {
+            peer.held_until = aligned(now + RETRY_INTERVAL);
+        }
+    }
+
+    /// If the one watched peer is down, returns the pings that tell the others.
+    fn raise_alarm(&mut self, now: Duration) -> Vec<Probe> {
+        let is_news = |peer: &PeerProbes| peer.is_watched && peer.is_down() && peer.has_lease;
+        let Some((&subject, _)) = self.peers.iter().find(|(_, peer)| is_news(peer)) else {
+            return Vec::new();
+        };
+        let overdue = self.peers.values().filter(|peer| peer.misses > 0 && peer.has_lease);
+        if !self.pace.watches_one || now < self.next_alarm_at || overdue.count() > probe_alarm::MAX_OVERDUE_PEERS {
+            return Vec::new();
+        }
+
+        self.next_alarm_at = now + probe_alarm::MIN_GAP;
+        // No peer awaits this number.
+        self.sequence = self.sequence.wrapping_add(1);
+        let others = self.peers.iter().filter(|(_, peer)| !peer.is_down());
+        let alarms = others.map(|(number, _)| Probe {
+            peer: *number,
+            sequence: self.sequence,
+            size: probe_alarm::size_for(subject),
+        });
+        alarms.collect()
     }
 
     /// Evaluates the last pings of each peer whose next ones are due. Returns those peers.
@@ -301,6 +372,7 @@ impl Prober {
             peer.sent_at = now;
             peer.awaited = Some(self.sequence);
             peer.is_silent = true;
+            peer.is_suspected = false;
         }
         probes
     }
@@ -311,7 +383,7 @@ impl Prober {
         self.trial_delay = TRIAL_INTERVAL.min(self.trial_delay * 2);
         for peer in self.peers.values_mut() {
             peer.search = None;
-            if peer.misses < MAX_MISSES {
+            if !peer.is_down() {
                 peer.search = Some(MtuSearch::new(self.mtu, self.max_mtu));
                 peer.sent_at = now;
             }
@@ -349,10 +421,7 @@ impl Prober {
     /// When to call [`Self::tick`] next. Every other call may change it.
     #[must_use]
     pub fn next_tick(&self) -> Option<Duration> {
-        let listening = self
-            .pace
-            .shares_pings()
-            .then(|| aligned(self.ticked_at + RETRY_INTERVAL));
+        let listening = self.pace.is_large.then(|| aligned(self.ticked_at + RETRY_INTERVAL));
         self.peers
             .values()
             .map(|peer| peer.due(&self.pace))
@@ -361,12 +430,14 @@ impl Prober {
             .min()
     }
 
-    /// Whether a reply could change a result. Otherwise replies can wait for the next tick.
+    /// Whether a reply could change a result. Otherwise replies can wait for the next tick, which in a large cluster
+    /// is always near.
     #[must_use]
     pub fn needs_reply(&self) -> bool {
-        self.trial.is_some()
+        let is_open = self.trial.is_some()
             || self.reachable.len() < self.peers.len()
-            || self.peers.values().any(|peer| peer.misses >= MAX_MISSES)
+            || self.peers.values().any(PeerProbes::is_down);
+        is_open && !self.pace.is_large
     }
 
     /// Records a reply. Even a late one shows that the peer is up.
@@ -374,7 +445,7 @@ impl Prober {
         let Some(peer) = self.peers.get_mut(&probe.peer) else {
             return;
         };
-        if peer.misses >= MAX_MISSES {
+        if peer.is_down() {
             // The peer may be back over another path.
             peer.check_at = now;
         }
@@ -390,9 +461,14 @@ impl Prober {
         }
     }
 
-    /// Records a peer's own ping. Unless it is a retry, it shows that the path works in both directions.
-    pub fn on_ping(&mut self, peer: u8, now: Duration) {
-        let Some(peer) = self.peers.get_mut(&peer) else {
+    /// Records a peer's own ping. Unless it is a retry or an alarm, it shows that the path works in both directions.
+    pub fn on_ping(&mut self, ping: Probe, now: Duration) {
+        if let Some(subject) = probe_alarm::subject_of(ping.size) {
+            self.peers.entry(subject).and_modify(|peer| peer.is_suspected = true);
+            return;
+        }
+
+        let Some(peer) = self.peers.get_mut(&ping.peer) else {
             return;
         };
         if peer

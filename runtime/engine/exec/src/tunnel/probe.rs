@@ -33,8 +33,8 @@ pub struct ProbeSocket {
 pub struct Arrivals {
     /// To its own probes.
     pub replies: Vec<Probe>,
-    /// The hosts that have pinged this one.
-    pub callers: Vec<u8>,
+    /// Those of other hosts.
+    pub pings: Vec<Probe>,
 }
 
 impl ProbeSocket {
@@ -94,7 +94,7 @@ impl ProbeSocket {
                     arrivals
                         .replies
                         .extend(read_reply(self.range, self.identifier, packet, size));
-                    arrivals.callers.extend(read_caller(self.range, packet));
+                    arrivals.pings.extend(read_ping(self.range, packet, size));
                 }
                 Err(Errno::AGAIN) => return Ok(arrivals),
                 Err(errno) => return Err(errno.into()),
@@ -103,31 +103,30 @@ impl ProbeSocket {
     }
 }
 
-/// The host that has sent an IP packet, and the packet's ICMP header.
-fn read_headers(range: Cidr, packet: &[u8]) -> Option<(u8, &[u8])> {
+/// Reads the first bytes of an IP packet of `size` bytes from a host as a probe. Also returns its ICMP header.
+fn read_probe(range: Cidr, packet: &[u8], size: usize) -> Option<(Probe, &[u8])> {
     let icmp = packet
         .get(usize::from(packet.first()? & 0xf) * 4..)?
         .get(..ICMP_HEADER_BYTES)?;
     let source = read_ipv4(packet.get(12..16)?)?;
-    let peer = source.to_bits().checked_sub(range.address.to_bits())?.try_into().ok()?;
-    Some((peer, icmp))
-}
-
-/// The probe that an IP packet of `size` bytes replies to, given its first bytes. `None` for any other packet.
-pub(super) fn read_reply(range: Cidr, identifier: [u8; 2], packet: &[u8], size: usize) -> Option<Probe> {
-    let (peer, icmp) = read_headers(range, packet)?;
     let probe = Probe {
-        peer,
+        peer: source.to_bits().checked_sub(range.address.to_bits())?.try_into().ok()?,
         sequence: u16::from_be_bytes([icmp[6], icmp[7]]),
         size: size.try_into().ok()?,
     };
+    Some((probe, icmp))
+}
+
+/// The probe that an IP packet replies to. `None` for any other packet.
+pub(super) fn read_reply(range: Cidr, identifier: [u8; 2], packet: &[u8], size: usize) -> Option<Probe> {
+    let (probe, icmp) = read_probe(range, packet, size)?;
     (icmp[0] == ECHO_REPLY && icmp[4..6] == identifier).then_some(probe)
 }
 
-/// The host whose ping an IP packet is. `None` for any other packet.
-fn read_caller(range: Cidr, packet: &[u8]) -> Option<u8> {
-    let (peer, icmp) = read_headers(range, packet)?;
-    (icmp[0] == ECHO_REQUEST).then_some(peer)
+/// Another host's ping. `None` for any other packet.
+fn read_ping(range: Cidr, packet: &[u8], size: usize) -> Option<Probe> {
+    let (probe, icmp) = read_probe(range, packet, size)?;
+    (icmp[0] == ECHO_REQUEST).then_some(probe)
 }
 
 impl AsFd for ProbeSocket {

@@ -23,8 +23,8 @@ use super::protocol::{KEEPALIVE_INTERVAL_SECONDS, PeerConfig, Peers, inner_addre
 
 /// How often WireGuard's timers are checked. The shortest is five seconds.
 const TIMER_INTERVAL: Duration = Duration::from_millis(250);
-/// Each check visits all peers, so each one adds this to the interval, which stays below a second.
-const TIMER_INTERVAL_PER_PEER: Duration = Duration::from_millis(5);
+/// Each check visits all peers, so each one adds this to the interval, which stays below two seconds.
+const TIMER_INTERVAL_PER_PEER: Duration = Duration::from_millis(10);
 
 /// Enough for all peers at once. Beyond it, a sender must first prove its address with a cookie.
 const MAX_HANDSHAKES_PER_SECOND: u64 = 256;

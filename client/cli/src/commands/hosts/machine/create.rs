@@ -7,15 +7,13 @@ use anyhow::{Context, bail, ensure};
 use berth_wire::cluster::{HostRow, Machine, MachineDriver, SshAccess, host_prefix};
 use berth_wire::message;
 use berth_wire::message::{MessageError, Remedy, shell_word};
-use tokio::time::timeout;
 use toml::{Table, Value};
 
 use super::ports::{CLUSTER_PORT_FLAG, DEFAULT_CLUSTER_PORT, listen_url};
 use super::shell::{Shell, ssh};
 use super::{Machines, client_files, local, qemu};
 use crate::args::{DriverName, MachineCreateArgs};
-use crate::commands::docker::cluster_network;
-use crate::commands::hosts::NETWORK_REPORT_TIMEOUT;
+use crate::commands::hosts::warn_about_network_of;
 use crate::commands::remedies;
 use crate::plumbing::terminal::eprint_message;
 
@@ -78,11 +76,7 @@ impl Machines {
             "{name} is a host of the cluster. To connect docker to it alone: {}",
             Remedy::new("eval").shell_syntax(&format!("$(berth machine env {})", shell_word(name)))
         ));
-        let probe = true;
-        if let Ok(Ok(mut report)) = timeout(NETWORK_REPORT_TIMEOUT, self.engine.network_report(probe)).await {
-            report.hosts.retain(|host| host.id == machine.host);
-            cluster_network::warn(&report);
-        }
+        warn_about_network_of(&self.engine, &machine.host).await;
         Ok(())
     }
 

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use berth_wire::cluster::HostDocument;
+use berth_wire::network::Probe;
 use serde_json::json;
 
 use super::tunnel_of;
@@ -123,33 +124,88 @@ fn count_pings(prober: &mut Prober, seconds: u64, dead: u8) -> usize {
     count
 }
 
+/// Host a, which has number 1, among this many hosts.
+fn started_among(hosts: u8) -> Prober {
+    let mut cluster = Cluster::with_network(&[]);
+    (5..=hosts).for_each(|number| join(&mut cluster, number));
+    started(&cluster)
+}
+
 #[test]
 fn pings_are_bounded_and_only_a_large_cluster_notices_a_dead_host_later() {
-    for (hosts, seconds) in [(21, 3), (100, 7)] {
-        let mut cluster = Cluster::with_network(&[]);
-        (5..=hosts).for_each(|number| join(&mut cluster, number));
-        let mut prober = started(&cluster);
-        assert!(count_pings(&mut prober, 100, 0) <= 2800 && !prober.needs_reply());
+    for (hosts, max_pings, seconds) in [(21, 2_800, 3), (40, 2_800, 4), (100, 1_400, 11)] {
+        let mut prober = started_among(hosts);
+        assert!(count_pings(&mut prober, 100, 0) <= max_pings && !prober.needs_reply());
         count_pings(&mut prober, 100 + seconds, 9);
-        assert_eq!(prober.down(), [9].into());
-        assert!(prober.needs_reply());
+        assert_eq!(prober.down(), [9].into(), "{hosts}");
+        assert_eq!(prober.needs_reply(), hosts == 21);
     }
 }
 
 #[test]
+fn alarm_of_its_watcher_makes_all_hosts_notice_a_dead_one_within_seven_seconds() {
+    let mut cluster = Cluster::with_network(&[]);
+    (5..=100).for_each(|number| join(&mut cluster, number));
+
+    // Host 8 watches host 9, which dies at this step.
+    for death in 40..60 {
+        let mut probers = [(1, "a"), (8, "h8"), (50, "h50")].map(|(number, id)| {
+            let mut prober = Prober::new(1390, 0, [].into());
+            prober.set_peers(&cluster.state, &host_id(id), Duration::ZERO);
+            (number, prober)
+        });
+
+        for step in 0..=death + 2 * 7 {
+            let now = Duration::from_millis(500 * step);
+            let mut pings = Vec::new();
+            for (sender, prober) in &mut probers {
+                let delivered = prober.tick(now).into_iter();
+                for probe in delivered.filter(|probe| probe.peer != 9 || step < death) {
+                    prober.on_reply(probe, now);
+                    pings.push((probe.peer, Probe { peer: *sender, ..probe }));
+                }
+            }
+            for (number, prober) in &mut probers {
+                let own = pings.iter().filter(|(receiver, _)| receiver == number);
+                own.for_each(|(_, ping)| prober.on_ping(*ping, now));
+            }
+        }
+
+        for (number, prober) in &probers {
+            assert_eq!(prober.down(), [9].into(), "host {number}, step {death}");
+        }
+    }
+}
+
+#[test]
+fn host_that_gets_no_reply_bounds_its_retries_and_raises_no_alarm() {
+    let mut prober = started_among(100);
+    count_pings(&mut prober, 100, 0);
+
+    let mut counts = Vec::new();
+    while let Some(now) = prober.next_tick().filter(|due| *due <= Duration::from_secs(130)) {
+        counts.push(prober.tick(now).len());
+    }
+
+    assert!(counts[30..].iter().all(|count| *count <= 25), "{counts:?}");
+    assert_eq!(prober.down().len(), 99);
+    count_pings(&mut prober, 134, 0);
+    assert_eq!(prober.down().len(), 0);
+}
+
+#[test]
 fn regular_pings_of_a_peer_replace_the_own_ones_until_they_end_or_are_retries() {
-    // From second 40 on, host 9 gets no ping or reply. It pings every four seconds, and from then on at this interval.
+    // From second 36 on, host 9 gets no ping or reply. It pings every nine seconds, and from then on at this interval.
     for (case, half_seconds) in [("dead", u64::MAX), ("cut off in one direction", 1)] {
-        let mut cluster = Cluster::with_network(&[]);
-        (5..=100).for_each(|number| join(&mut cluster, number));
-        let mut prober = started(&cluster);
+        let mut prober = started_among(100);
         let mut sent = Vec::new();
 
-        for step in 1..=2 * 47 {
+        for step in 1..=2 * 48 {
             let now = Duration::from_millis(500 * step);
-            let is_broken = step > 2 * 40;
-            if step % if is_broken { half_seconds } else { 8 } == 0 {
-                prober.on_ping(9, now);
+            let is_broken = step > 2 * 36;
+            if step % if is_broken { half_seconds } else { 18 } == 0 {
+                let (peer, sequence, size) = (9, 0, 64);
+                prober.on_ping(Probe { peer, sequence, size }, now);
             }
             for probe in prober.tick(now) {
                 sent.extend((probe.peer == 9).then_some(now.as_secs()));
@@ -159,7 +215,7 @@ fn regular_pings_of_a_peer_replace_the_own_ones_until_they_end_or_are_retries() 
             }
         }
 
-        assert_eq!(sent.iter().find(|second| **second > 4), Some(&45), "{case}");
+        assert_eq!(sent.iter().find(|second| **second > 9), Some(&46), "{case}");
         assert_eq!(prober.down(), [9].into(), "{case}");
     }
 }

@@ -1,0 +1,52 @@
+//! How often a host of a large cluster takes a new view (`docs/adr/0059-an-overload-ends-with-its-cause.md`).
+//!
+//! Each view wakes some twenty loops, whatever it brings. When all hosts write at once, a view for each write would cost
+//! the cluster the square of their number.
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+/// Times the number of hosts: the time between views while changes keep coming.
+const INTERVAL_PER_HOST: Duration = Duration::from_millis(10);
+/// After a calm, so many views follow each other at once. That covers the steps of a usual command.
+const BURST: u32 = 6;
+
+#[derive(Debug)]
+pub(super) struct ViewPace {
+    /// When the last view would have been due without a burst.
+    last_due: Instant,
+}
+
+impl ViewPace {
+    pub(super) fn new(now: Instant) -> Self {
+        Self { last_due: now }
+    }
+
+    /// When the next view may be published.
+    pub(super) fn take_turn(&mut self, hosts: usize, now: Instant) -> Instant {
+        let interval = INTERVAL_PER_HOST * u32::try_from(hosts).unwrap_or_default();
+        self.last_due = self.last_due.max(now) + interval;
+        now + (self.last_due - now).saturating_sub(interval * BURST)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_few_views_are_prompt_and_a_flood_is_paced() {
+        let mut now = Instant::now();
+        let mut pace = ViewPace::new(now);
+
+        for _ in 0..2 {
+            let waits = [(); 9].map(|()| {
+                let turn = pace.take_turn(100, now);
+                (turn - std::mem::replace(&mut now, turn)).as_millis()
+            });
+            assert_eq!(waits, [0, 0, 0, 0, 0, 0, 1_000, 1_000, 1_000]);
+            now += Duration::from_secs(6);
+        }
+    }
+}
