@@ -27,6 +27,8 @@ use crate::remedies;
 use follow::{Follower, Progress};
 use view::View;
 
+/// With up to this many hosts, timeouts are fixed, and a gateway opens its connections at once.
+pub(crate) const MAX_HOSTS_OF_SMALL_CLUSTER: u32 = 20;
 /// Timeout for lease renewals and container writes, which are retried.
 pub(crate) const WRITE_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a request waits for the initial state sync. Long enough for a leader election.

@@ -41,8 +41,9 @@ pub(crate) use userspace::fuzz;
 /// Netlink requests per write, so that their acknowledgements fit into the default receive buffer.
 const MAX_BATCH_REQUESTS: usize = 128;
 
-/// Times the number of peers: how long a repair relies on the neighbour tables, which only a person changes.
-const NEIGHBOUR_TRUST_PER_PEER: Duration = Duration::from_millis(500);
+/// For each full twenty peers, a repair relies this long on the neighbour tables, which only a person changes.
+const NEIGHBOUR_TRUST_STEP: Duration = Duration::from_secs(12);
+const PEERS_PER_TRUST_STEP: usize = 20;
 
 /// The word in the alias of an encrypted device.
 const ENCRYPTED: &str = "encrypted";
@@ -249,7 +250,8 @@ impl Tunnel {
         };
         if may_differ || neighbours_due <= now {
             changed |= neighbours::reconcile(socket, link.index, network).map_err(failed())?;
-            neighbours_due = now + NEIGHBOUR_TRUST_PER_PEER * u32::try_from(network.peers.len()).unwrap_or_default();
+            let steps = u32::try_from(network.peers.len() / PEERS_PER_TRUST_STEP).unwrap_or_default();
+            neighbours_due = now + NEIGHBOUR_TRUST_STEP * steps;
         }
         if may_differ {
             changed |= routes::reconcile(socket, link.index, network).map_err(failed())?;

@@ -5,7 +5,7 @@ use std::fs::{self, File};
 
 use super::JoinedHost;
 use crate::error::ClusterError;
-use crate::transport::tls::MAX_HOSTS_OF_SMALL_CLUSTER;
+use crate::state::MAX_HOSTS_OF_SMALL_CLUSTER;
 
 /// The niceness of this process's session, by which the kernel shares the processors outside of cgroups.
 const SESSION_NICENESS_FILE: &str = "/proc/self/autogroup";

@@ -15,8 +15,7 @@ use tokio::time::{Instant, sleep_until, timeout};
 
 use super::view::{QuorumView, View};
 use super::view_pace::ViewPace;
-use super::{ClusterStore, READ_BACKOFF};
-use crate::transport::tls::MAX_HOSTS_OF_SMALL_CLUSTER;
+use super::{ClusterStore, MAX_HOSTS_OF_SMALL_CLUSTER, READ_BACKOFF};
 
 /// From one attempt to open the feed to the next. It starts over after a feed that has lasted.
 const FEED_BACKOFF: Backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(1));

@@ -27,12 +27,10 @@ use super::turns::Turns;
 use crate::error::ClusterError;
 use crate::identity::ca::TLS_SERVER_NAME;
 use crate::identity::local_host::{CA_CERT_FILE, ClusterDir, HOST_PEM_FILE};
+use crate::state::MAX_HOSTS_OF_SMALL_CLUSTER;
 
 /// Timeout for the TCP connect plus TLS handshake. A live host needs only milliseconds.
 pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_millis(1_000);
-
-/// With up to this many hosts, timeouts are fixed, and a gateway opens its connections at once.
-pub(crate) const MAX_HOSTS_OF_SMALL_CLUSTER: u32 = 20;
 
 /// Number of resumable TLS sessions cached per host.
 const SESSION_CACHE_SIZE: usize = 8;
