@@ -27,7 +27,7 @@ use crate::remedies;
 use follow::{Follower, Progress};
 use view::View;
 
-/// With up to this many hosts, timeouts are fixed, and a gateway opens its connections at once.
+/// With more hosts, the rules against overload apply (`docs/adr/0059-an-overload-ends-with-its-cause.md`).
 pub(crate) const MAX_HOSTS_OF_SMALL_CLUSTER: u32 = 20;
 /// Timeout for lease renewals and container writes, which are retried.
 pub(crate) const WRITE_TIMEOUT: Duration = Duration::from_secs(2);

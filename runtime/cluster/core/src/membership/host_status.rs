@@ -22,6 +22,7 @@ use super::monitor::Monitor;
 use crate::agent::AgentState;
 use crate::error::ClusterError;
 use crate::identity::machine::{load_average, meminfo_bytes, now};
+use crate::state::MAX_HOSTS_OF_SMALL_CLUSTER;
 use crate::state::commit::send_transaction;
 use crate::state::view::View;
 
@@ -45,8 +46,6 @@ const MEMORY_THRESHOLD_DIVISOR: u64 = 50;
 /// Times the number of hosts: how long a reported load may stand. All hosts receive each report, and on a shared machine
 /// all loads change together.
 const LOAD_LIFETIME_PER_HOST: Duration = Duration::from_secs(3);
-/// With up to this many hosts, each sample may be reported.
-const MAX_HOSTS_WITH_PROMPT_LOAD: usize = 20;
 
 struct Reporter {
     store: EtcdClient,
@@ -182,7 +181,7 @@ impl Reporter {
             host.load = stored.load;
             host.memory_free = stored.memory_free;
             host.time = stored.time;
-        } else if view.hosts.len() > MAX_HOSTS_WITH_PROMPT_LOAD {
+        } else if view.hosts.len() > MAX_HOSTS_OF_SMALL_CLUSTER as usize {
             let lifetime = LOAD_LIFETIME_PER_HOST * u32::try_from(view.hosts.len()).unwrap_or_default();
             self.load_stands_until = Instant::now() + jittered(lifetime);
         }

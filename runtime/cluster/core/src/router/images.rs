@@ -500,7 +500,7 @@ impl Router {
     async fn query_rival_hosts(self: &Arc<Self>, target: &str, local_image: &ImageInspect) -> HostResponses {
         let view = self.store.snapshot();
         let is_other = |host: &HostId| *host != self.identity.id && !view.is_host_lost(host);
-        // The request makes each host create its own built-in image, which a later one would otherwise take for news.
+        // The request makes each host create its built-in image. One that finished later would win the next lookup.
         let is_builtin = local_image.repo_tags.iter().any(|name| name == BUILTIN_IMAGE_NAME);
         let reports_rival = |host: &HostId| {
             // A host that has not reported yet may have any image.
