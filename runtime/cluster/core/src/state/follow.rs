@@ -14,7 +14,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep_until, timeout};
 
 use super::view::{QuorumView, View};
-use super::view_pace::ViewPace;
+use super::view_pace::{ViewPace, add_batches_until};
 use super::{ClusterStore, MAX_HOSTS_OF_SMALL_CLUSTER, READ_BACKOFF};
 
 /// From one attempt to open the feed to the next. It starts over after a feed that has lasted.
@@ -28,7 +28,7 @@ const IDLE_TIMEOUT_OF_MANY: Duration = Duration::from_secs(6);
 const REOPEN_TIMEOUT: Duration = Duration::from_secs(2);
 /// After this time a failed quorum read is not repeated, even if keys keep arriving.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(60);
-/// With more unpublished batches, the feed is not read on.
+/// The feed is not read on while so many batches wait for a view that is being made.
 const MAX_QUEUED_BATCHES: usize = 256;
 
 const FEED: FeedRequest<'static> = FeedRequest {
@@ -135,12 +135,7 @@ impl Follower {
         while let Some(mut batch) = batches.recv().await {
             if !batch.events.is_empty() && is_large(&self.views.borrow()) {
                 let hosts = self.views.borrow().hosts.len();
-                sleep_until(pace.take_turn(hosts, Instant::now())).await;
-                // Only a feed's first batch can be a snapshot.
-                while let Ok(later) = batches.try_recv() {
-                    batch.events.extend(later.events);
-                    batch.position = later.position;
-                }
+                add_batches_until(pace.take_turn(hosts, Instant::now()), &mut batch, &mut batches).await;
             }
 
             let is_first = reached.replace(batch.position).is_none();

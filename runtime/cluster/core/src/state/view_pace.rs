@@ -5,7 +5,9 @@
 
 use std::time::Duration;
 
-use tokio::time::Instant;
+use berth_services::follow::Batch;
+use tokio::sync::mpsc;
+use tokio::time::{Instant, timeout_at};
 
 /// Times the number of hosts: the time between views while changes keep coming.
 const INTERVAL_PER_HOST: Duration = Duration::from_millis(10);
@@ -31,9 +33,39 @@ impl ViewPace {
     }
 }
 
+/// Adds the batches that arrive before `turn` to `batch`. It receives them meanwhile, since a full queue would hold up
+/// the feed, and the view would fall further behind with each turn.
+pub(super) async fn add_batches_until(turn: Instant, batch: &mut Batch, later_batches: &mut mpsc::Receiver<Batch>) {
+    // Only a feed's first batch can be a snapshot.
+    while let Ok(Some(later)) = timeout_at(turn, later_batches.recv()).await {
+        batch.events.extend(later.events);
+        batch.position = later.position;
+    }
+}
+
 #[cfg(test)]
 mod tests {
+    use tokio::time::sleep;
+
     use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_turn_takes_more_batches_than_the_queue_holds() {
+        let (sender, mut batches) = mpsc::channel(4);
+        let feed = async {
+            for index in 1..=500 {
+                let mut batch = Batch::default();
+                batch.position.index = index;
+                sender.send(batch).await.unwrap();
+                sleep(Duration::from_millis(1)).await;
+            }
+        };
+
+        let mut batch = Batch::default();
+        let turn = Instant::now() + Duration::from_secs(1);
+        tokio::join!(feed, add_batches_until(turn, &mut batch, &mut batches));
+        assert_eq!((batch.position.index, Instant::now()), (500, turn));
+    }
 
     #[test]
     fn a_few_views_are_prompt_and_a_flood_is_paced() {
