@@ -14,6 +14,7 @@ mod commands;
 mod container_identity;
 mod copied_disk;
 mod credentials;
+mod crowd;
 mod disks;
 mod drain;
 mod examples;

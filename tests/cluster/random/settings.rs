@@ -126,6 +126,7 @@ impl Settings {
             has_disks: true,
             file_system: None,
             is_ipv6: self.has(Ipv6),
+            has_own_sessions: false,
             flags: flags.map(ToString::to_string).collect(),
             client_env: self.client_env(),
         }

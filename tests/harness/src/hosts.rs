@@ -68,6 +68,8 @@ pub struct HostOptions {
     pub file_system: Option<(FileSystem, u64)>,
     /// Whether the LAN has IPv6 instead of IPv4.
     pub is_ipv6: bool,
+    /// Whether each daemon leads a session, as under systemd. Ctrl-C then does not reach it.
+    pub has_own_sessions: bool,
     /// Extra flags of `berth dev`.
     pub flags: Vec<String>,
     /// Environment variables of client commands.
@@ -275,7 +277,8 @@ impl Hosts {
         let shared = self.options.flags.iter().cloned();
         let flags: Vec<String> = shared.chain(flags.iter().map(ToString::to_string)).collect();
         let mut command = Command::new("unshare");
-        let script = format!("hostname {name} && exec \"$@\"");
+        let wrapper = if self.options.has_own_sessions { "setsid" } else { "" };
+        let script = format!("hostname {name} && exec {wrapper} \"$@\"");
         command
             .args(["--uts", "sh", "-c", &script, "sh"])
             .arg(self.berth.program())
