@@ -144,7 +144,8 @@ impl Heartbeat {
         } else {
             SLOW_RENEWAL_THRESHOLD
         };
-        let prompt = timeout_at(started + threshold + slack::current() / 4, &mut renewal).await;
+        let probe_time = self.upstreams.probe_time(started + threshold + slack::current() / 4);
+        let prompt = timeout_at(probe_time, &mut renewal).await;
         if !matches!(prompt, Ok(Ok(_))) {
             self.upstreams.probe_requested.notify_one();
         }

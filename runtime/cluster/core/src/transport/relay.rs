@@ -23,7 +23,7 @@ use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _, copy_bidirectional};
 use tokio::net::{TcpListener, TcpStream, UnixStream};
 use tokio::sync::{Mutex, Notify, watch};
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 use tokio_rustls::client::TlsStream;
 
 use crate::error::ClusterError;
@@ -46,6 +46,8 @@ const CALM_PERIOD: Duration = Duration::from_secs(6);
 /// A gateway of a large cluster stays with a slow member for this long after its last renewal. That leaves time for
 /// one through another member before the lease ends.
 const SLOW_MEMBER_TIMEOUT: Duration = Duration::from_millis(5_500);
+/// So the probe of that member begins this long after the last renewal at the latest, whatever the slack.
+const MAX_PROBE_DELAY: Duration = SLOW_MEMBER_TIMEOUT.saturating_sub(HEALTH_TIMEOUT);
 /// Without a renewal for this long the lease is gone, so a change is no longer urgent.
 const LOST_LEASE_AGE: Duration = LEASE_HEARTBEAT_INTERVAL.saturating_mul(3);
 /// The gateway then gives each member this long.
@@ -162,6 +164,12 @@ fn stay_until(renewed_at: Instant, changed_at: Instant, now: Instant) -> Instant
     }
 }
 
+/// When a probe begins that would like to wait until `wanted`: sooner, if that can still save the lease.
+fn probe_time(wanted: Instant, renewed_at: Instant, now: Instant) -> Instant {
+    let latest = renewed_at + MAX_PROBE_DELAY;
+    if now < latest { wanted.min(latest) } else { wanted }
+}
+
 /// Fails if a client of this process has given up. Unlike a read, an empty write passes one that has only ended its
 /// request, and it leaves that request in place.
 async fn require_waiting(client: &mut dyn Duplex) -> io::Result<()> {
@@ -238,6 +246,11 @@ impl Upstreams {
     /// See [`PeerTransport::is_large`].
     pub(crate) fn is_large(&self) -> bool {
         self.transport.is_large()
+    }
+
+    /// When to probe the member, instead of at `wanted`, so that there is time for a renewal through another one.
+    pub(crate) fn probe_time(&self, wanted: Instant) -> Instant {
+        probe_time(wanted, *self.renewed.borrow(), Instant::now())
     }
 
     /// All members in the order in which they are tried: the current one first.
@@ -352,7 +365,8 @@ impl Upstreams {
             let waits_for_renewal = self.transport.is_large();
             self.choose_member(waits_for_renewal).await;
             backoff.set_max_delay(max_probe_pause(self.transport.hosts()));
-            sleep(backoff.next_delay() + slack::current() / 4).await;
+            let pause = backoff.next_delay() + slack::current() / 4;
+            sleep_until(self.probe_time(Instant::now() + pause)).await;
         }
     }
 
@@ -432,6 +446,15 @@ mod tests {
         let at = |millis: u64| start + Duration::from_millis(millis);
         for (renewed, changed, now, until) in [(60_000, 59_000, 64_500, 65_500), (0, 59_000, 64_500, 74_000)] {
             assert_eq!(stay_until(at(renewed), at(changed), at(now)), at(until));
+        }
+    }
+
+    #[test]
+    fn slack_delays_no_probe_that_can_save_the_lease() {
+        let renewed = Instant::now();
+        let at = |millis: u64| renewed + Duration::from_millis(millis);
+        for (now, wanted, expected) in [(3_000, 3_700, 3_700), (3_000, 7_000, 4_500), (6_000, 8_500, 8_500)] {
+            assert_eq!(probe_time(at(wanted), renewed, at(now)), at(expected));
         }
     }
 
