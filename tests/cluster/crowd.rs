@@ -110,4 +110,8 @@ fn many_hosts_outlive_their_leader_and_a_power_cut() {
     for &host in &survivors {
         crate::expect_key(&hosts, gateway, &format!("host{host}"), "written");
     }
+
+    // With one host fewer, the cluster is small again.
+    hosts.run_berth(gateway, &["leave"]).ok();
+    expect_priority(&mut hosts, &[]);
 }

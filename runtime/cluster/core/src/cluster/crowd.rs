@@ -24,7 +24,9 @@ impl Crowd {
     pub(super) fn follow(&mut self, joined: &JoinedHost) -> Result<(), ClusterError> {
         let view = joined.store.snapshot();
         let count = view.hosts.len();
-        joined.transport.note_hosts(count);
+        if view.is_synced {
+            joined.transport.set_hosts(count);
+        }
         self.set_priority(joined.transport.is_large() && joined.identity.local_config().is_member);
 
         // After a power cut of all hosts, none has a view that would tell it to go gently.

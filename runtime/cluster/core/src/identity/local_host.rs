@@ -23,6 +23,8 @@ pub(crate) const RECOVERED_STORE_DIR: &str = "recovered-store";
 const HOST_CONFIG_FILE: &str = "host.json";
 /// About how many hosts a large cluster has, as a decimal number. It is only a hint, for the time before the first view.
 const HOST_COUNT_FILE: &str = "host-count";
+/// A larger number in that file is damage, and counts as this one. Pauses grow with it.
+const MAX_HOST_COUNT: usize = 1_000;
 /// Upper estimate of the disk space that the cluster directory needs.
 const REQUIRED_DISK_BYTES: usize = 256 << 10;
 
@@ -215,7 +217,7 @@ impl ClusterDir {
     /// Zero if it is unknown.
     pub(crate) fn read_host_count(&self) -> usize {
         let text = self.read(HOST_COUNT_FILE).unwrap_or_default();
-        text.trim().parse().unwrap_or_default()
+        text.trim().parse().unwrap_or(0).min(MAX_HOST_COUNT)
     }
 
     pub(crate) fn write_host_count(&self, count: usize) -> Result<(), ClusterError> {

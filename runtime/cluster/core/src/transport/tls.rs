@@ -143,6 +143,11 @@ impl PeerTransport {
         self.turns.note_hosts(count);
     }
 
+    /// Sets the cluster's size from a loaded view, so that a cluster that has shrunk counts as small again.
+    pub(crate) fn set_hosts(&self, count: usize) {
+        self.turns.set_hosts(count);
+    }
+
     /// Whether this is a background transport in a large cluster, whose callers must not read the whole state.
     pub(crate) fn must_be_frugal(&self) -> bool {
         self.is_background && self.is_large()
@@ -153,7 +158,7 @@ impl PeerTransport {
         self.hosts() > MAX_HOSTS_OF_SMALL_CLUSTER
     }
 
-    /// The largest number of hosts that [`Self::note_hosts`] has received.
+    /// The cluster's size, as far as it is known.
     pub(crate) fn hosts(&self) -> u32 {
         self.turns.hosts()
     }

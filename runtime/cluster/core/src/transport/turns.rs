@@ -19,7 +19,7 @@ const HOLD_TIMEOUT: Duration = Duration::from_millis(50);
 pub(super) struct Turns {
     /// When the next call may start. The lock is the queue, and a call that is dropped leaves it.
     next: Mutex<Instant>,
-    /// The most hosts that the cluster is known to have had.
+    /// The number of hosts in the view. Until there is one, the largest number that is known.
     hosts: AtomicU32,
 }
 
@@ -34,6 +34,11 @@ impl Turns {
     pub(super) fn note_hosts(&self, count: usize) {
         let count = u32::try_from(count).unwrap_or(u32::MAX);
         self.hosts.fetch_max(count, Ordering::Relaxed);
+    }
+
+    pub(super) fn set_hosts(&self, count: usize) {
+        let count = u32::try_from(count).unwrap_or(u32::MAX);
+        self.hosts.store(count, Ordering::Relaxed);
     }
 
     pub(super) fn hosts(&self) -> u32 {
