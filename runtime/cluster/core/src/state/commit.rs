@@ -160,7 +160,7 @@ impl ClusterStore {
         match result {
             Ok(TransactionAnswer { index, .. }) => {
                 self.write_errors.record_success();
-                let visible = self.wait_for_index(index).await;
+                let visible = self.wait_for_own_write(index).await;
                 Ok(visible.map_or(CommitOutcome::Unknown, |()| CommitOutcome::Applied))
             }
             Err(error) => {

@@ -10,7 +10,7 @@ use berth_sdk::{EtcdClient, SdkError};
 use berth_services::follow::{Batch, FeedEnd, FeedRequest, Position};
 use berth_wire::cluster::DIRECTORY;
 use berth_wire::etcd::Node;
-use tokio::sync::{mpsc, watch};
+use tokio::sync::{Notify, mpsc, watch};
 use tokio::time::{Instant, sleep_until, timeout};
 
 use super::view::{QuorumView, View};
@@ -63,6 +63,8 @@ pub(super) struct Progress {
     pub(super) hosts: watch::Receiver<()>,
     /// Counts the keys that have arrived, also within a snapshot.
     received: Arc<AtomicU64>,
+    /// Notified while this host waits to see a write of its own.
+    own_write: Arc<Notify>,
 }
 
 pub(super) struct Follower {
@@ -71,6 +73,7 @@ pub(super) struct Follower {
     position: watch::Sender<Option<Position>>,
     hosts: watch::Sender<()>,
     received: Arc<AtomicU64>,
+    own_write: Arc<Notify>,
 }
 
 impl Follower {
@@ -81,6 +84,7 @@ impl Follower {
             position: watch::Sender::default(),
             hosts: watch::Sender::default(),
             received: Arc::default(),
+            own_write: Arc::default(),
         }
     }
 
@@ -89,6 +93,7 @@ impl Follower {
             position: self.position.subscribe(),
             hosts: self.hosts.subscribe(),
             received: Arc::clone(&self.received),
+            own_write: Arc::clone(&self.own_write),
         }
     }
 
@@ -135,7 +140,8 @@ impl Follower {
         while let Some(mut batch) = batches.recv().await {
             if !batch.events.is_empty() && is_large(&self.views.borrow()) {
                 let hosts = self.views.borrow().hosts.len();
-                add_batches_until(pace.take_turn(hosts, Instant::now()), &mut batch, &mut batches).await;
+                let turn = pace.take_turn(hosts, Instant::now());
+                add_batches_until(turn, &self.own_write, &mut batch, &mut batches).await;
             }
 
             let is_first = reached.replace(batch.position).is_none();
@@ -231,6 +237,23 @@ impl ClusterStore {
             }
         };
         self.while_receiving(reached).await
+    }
+
+    /// [`Self::wait_for_index`] for this host's own write, which does not wait for the view's turn.
+    pub(super) async fn wait_for_own_write(&self, index: u64) -> Option<()> {
+        let mut positions = self.progress.position.clone();
+        let hurry = async {
+            // Other hosts' writes may come first, each with a turn of its own.
+            loop {
+                self.progress.own_write.notify_one();
+                positions.changed().await.ok()?;
+            }
+        };
+        tokio::select! {
+            biased;
+            reached = self.wait_for_index(index) => reached,
+            ended = hurry => ended,
+        }
     }
 
     /// Waits until the view has every acknowledged write.

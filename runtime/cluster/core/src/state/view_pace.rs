@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use berth_services::follow::Batch;
-use tokio::sync::mpsc;
+use tokio::sync::{Notify, mpsc};
 use tokio::time::{Instant, timeout_at};
 
 /// Times the number of hosts: the time between views while changes keep coming.
@@ -28,18 +28,33 @@ impl ViewPace {
     /// When the next view may be published.
     pub(super) fn take_turn(&mut self, hosts: usize, now: Instant) -> Instant {
         let interval = INTERVAL_PER_HOST * u32::try_from(hosts).unwrap_or_default();
-        self.last_due = self.last_due.max(now) + interval;
+        // Views that came before their turn must not add up to a long pause.
+        self.last_due = self.last_due.clamp(now, now + interval * BURST) + interval;
         now + (self.last_due - now).saturating_sub(interval * BURST)
     }
 }
 
 /// Adds the batches that arrive before `turn` to `batch`. It receives them meanwhile, since a full queue would hold up
 /// the feed, and the view would fall further behind with each turn.
-pub(super) async fn add_batches_until(turn: Instant, batch: &mut Batch, later_batches: &mut mpsc::Receiver<Batch>) {
-    // Only a feed's first batch can be a snapshot.
-    while let Ok(Some(later)) = timeout_at(turn, later_batches.recv()).await {
-        batch.events.extend(later.events);
-        batch.position = later.position;
+///
+/// `own_write` ends the wait. That costs one host a view for each write, and keeps a series of commands prompt.
+pub(super) async fn add_batches_until(
+    turn: Instant,
+    own_write: &Notify,
+    batch: &mut Batch,
+    later_batches: &mut mpsc::Receiver<Batch>,
+) {
+    let add_all = async {
+        // Only a feed's first batch can be a snapshot.
+        while let Ok(Some(later)) = timeout_at(turn, later_batches.recv()).await {
+            batch.events.extend(later.events);
+            batch.position = later.position;
+        }
+    };
+    tokio::select! {
+        biased;
+        () = add_all => {}
+        () = own_write.notified() => {}
     }
 }
 
@@ -63,8 +78,24 @@ mod tests {
 
         let mut batch = Batch::default();
         let turn = Instant::now() + Duration::from_secs(1);
-        tokio::join!(feed, add_batches_until(turn, &mut batch, &mut batches));
+        let own_write = Notify::new();
+        tokio::join!(feed, add_batches_until(turn, &own_write, &mut batch, &mut batches));
         assert_eq!((batch.position.index, Instant::now()), (500, turn));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn own_writes_wait_for_no_turn_and_put_off_no_later_one() {
+        let (_sender, mut batches) = mpsc::channel(4);
+        let (started, own_write) = (Instant::now(), Notify::new());
+        let mut pace = ViewPace::new(started);
+
+        for _ in 0..50 {
+            own_write.notify_one();
+            let turn = pace.take_turn(100, Instant::now());
+            add_batches_until(turn, &own_write, &mut Batch::default(), &mut batches).await;
+        }
+        assert_eq!(Instant::now(), started);
+        assert_eq!(pace.take_turn(100, started), started + Duration::from_secs(1));
     }
 
     #[test]
