@@ -6,6 +6,7 @@ mod libraries;
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{self, Read};
+use std::os::fd::AsRawFd as _;
 use std::os::unix::fs::{MetadataExt, PermissionsExt, symlink};
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
@@ -90,7 +91,8 @@ const PROGRAM_MODE: u32 = 0o755;
 #[derive(Debug)]
 pub(crate) struct BuiltinImage {
     name: Reference,
-    executable: PathBuf,
+    /// Open since the start, because an upgrade may put another program at its path before the image is needed.
+    executable: File,
     /// Whether the built-in image has been checked or built since the image store was opened.
     is_built: Mutex<bool>,
 }
@@ -100,11 +102,11 @@ impl ImageStore {
     /// libraries, and rebuilt when the executable changes.
     ///
     /// # Errors
-    /// When `reference` is not a valid image name.
+    /// When `reference` is not a valid image name, or `executable` cannot be opened.
     pub fn with_builtin(mut self, executable: &Path, reference: &str) -> Result<Self, ImageError> {
         self.builtin = Some(BuiltinImage {
             name: Reference::parse_tag_target(reference)?,
-            executable: executable.to_owned(),
+            executable: File::open(executable).map_err(ImageError::io(format!("opening {executable:?}")))?,
             is_built: Mutex::new(false),
         });
         Ok(self)
@@ -157,7 +159,8 @@ impl ImageStore {
         // Ignore lock poisoning: if a build of the image panicked, the next caller retries it.
         let mut is_built = builtin.is_built.lock().unwrap_or_else(PoisonError::into_inner);
         if !*is_built {
-            build_if_outdated(self, executable_or_proc_self_exe(&builtin.executable), &builtin.name)?;
+            let executable = format!("/proc/self/fd/{}", builtin.executable.as_raw_fd());
+            build_if_outdated(self, Path::new(&executable), &builtin.name)?;
             *is_built = true;
         }
         Ok(())
@@ -167,12 +170,7 @@ impl ImageStore {
 /// Builds the built-in image unless it was already built from the same executable. A user's image with the
 /// same name is not replaced.
 fn build_if_outdated(store: &ImageStore, executable: &Path, name: &Reference) -> Result<(), ImageError> {
-    let failed = || {
-        ImageError::io(format!(
-            "creating the image {:?} from {executable:?}",
-            name.familiar_string()
-        ))
-    };
+    let failed = || ImageError::io(format!("creating the image {:?}", name.familiar_string()));
     let origin = executable_fingerprint(executable).map_err(failed())?;
     if let Some(image) = store.image_by_name(name) {
         let from = image.config.labels.get(EXECUTABLE_FINGERPRINT_LABEL);

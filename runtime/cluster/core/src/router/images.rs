@@ -38,15 +38,30 @@ struct NamedImage {
     id: String,
 }
 
-/// Of the hosts' images of one name, the one that got it last.
-fn tagged_last(mut images: Vec<(HostId, ImageInspect)>) -> Option<(HostId, ImageInspect)> {
+/// On the image that an engine creates from its own program, and on those that are built from it.
+const BUILTIN_LABEL: &str = "berth.origin";
+
+/// Of the images that have `name`, the one with the highest rank counts. That is the one that got the name last.
+///
+/// No user has tagged a built-in image: a host creates its own when it is first asked. So those rank below all others,
+/// and a new host's below the one that is already deployed.
+fn rank(name: &str, image: &ImageInspect) -> Option<i128> {
+    let tagged = last_tag_time(image)?.as_nanosecond();
+    let is_builtin = familiar_name(name) == BUILTIN_IMAGE_NAME
+        && image.config.labels.contains_key(BUILTIN_LABEL)
+        && image.root_fs.layers.len() == 1;
+    Some(if is_builtin { -tagged } else { tagged })
+}
+
+/// Of the hosts' images of one name, the one with the highest [`rank`].
+fn tagged_last(name: &str, mut images: Vec<(HostId, ImageInspect)>) -> Option<(HostId, ImageInspect)> {
     // Hosts of different CPU architectures may have different images under one name. Keep those matching
     // the first result, which is this host's if it has the image.
     let architecture = images.first().map(|(_, image)| image.architecture.clone());
     images.retain(|(_, image)| Some(&image.architecture) == architecture.as_ref());
     let latest = images
         .iter()
-        .max_by_key(|(_, image)| last_tag_time(image))
+        .max_by_key(|(_, image)| rank(name, image))
         .map(|(_, image)| image.id.clone());
     images.into_iter().find(|(_, image)| Some(&image.id) == latest.as_ref())
 }
@@ -432,7 +447,7 @@ impl Router {
             }
         }
 
-        let latest = self.restore_lost_tag(name, tagged_last(images)).await?;
+        let latest = self.restore_lost_tag(name, tagged_last(name, images)).await?;
         Ok((
             latest.map(|(host, image)| (resolved_image(name, image), host)),
             unresponsive_hosts,
@@ -491,7 +506,7 @@ impl Router {
             let rivals = self.query_rival_hosts(&target, local_image).await.into_iter();
             images.extend(rivals.filter_map(|(host, response)| Some((host.id, inspected_image(response)?))));
         }
-        Ok(tagged_last(images))
+        Ok(tagged_last(name, images))
     }
 
     /// Sends a GET for `target` to the other hosts on which a tag of this host's image may mean a later build. Those
@@ -500,8 +515,6 @@ impl Router {
     async fn query_rival_hosts(self: &Arc<Self>, target: &str, local_image: &ImageInspect) -> HostResponses {
         let view = self.store.snapshot();
         let is_other = |host: &HostId| *host != self.identity.id && !view.is_host_lost(host);
-        // The request makes each host create its built-in image. One that finished later would win the next lookup.
-        let is_builtin = local_image.repo_tags.iter().any(|name| name == BUILTIN_IMAGE_NAME);
         let reports_rival = |host: &HostId| {
             // A host that has not reported yet may have any image.
             let Some(status) = view.status.get(host) else {
@@ -511,7 +524,7 @@ impl Router {
             others.any(|(_, names)| names.iter().any(|name| local_image.repo_tags.contains(name)))
         };
 
-        let is_likely = |host: &HostId| is_other(host) && (is_builtin || reports_rival(host));
+        let is_likely = |host: &HostId| is_other(host) && reports_rival(host);
         let is_possible = |host: &HostId| is_other(host) && !is_likely(host) && view.is_host_ready(host);
         let (mut responses, further) = tokio::join!(
             self.query_hosts(target, is_likely, RESPONSE_TIMEOUT),
@@ -534,6 +547,34 @@ impl Router {
         match self.find_latest_image(image).await {
             Ok(Some((host, _))) => host,
             Ok(None) | Err(_) => self.identity.id.clone(),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn built_in_image_that_is_created_later_takes_no_name() {
+        let image = |id: &str, day: u8, is_builtin: bool| {
+            let mut image = ImageInspect::default();
+            id.clone_into(&mut image.id);
+            image.metadata.last_tag_time = format!("2027-01-{day:02}T00:00:00Z");
+            image.root_fs.layers = vec!["sha256:1".to_owned()];
+            if is_builtin {
+                image.config.labels.insert(BUILTIN_LABEL.to_owned(), String::new());
+            }
+            (HostId::new(id), image)
+        };
+
+        for (name, is_first_builtin, expected) in [
+            ("berth/hello", false, "first"),
+            ("berth/hello", true, "first"),
+            ("tagged-by-a-user", true, "second"),
+        ] {
+            let images = vec![image("first", 1, is_first_builtin), image("second", 2, true)];
+            assert_eq!(tagged_last(name, images).unwrap().1.id, expected, "{name}");
         }
     }
 }

@@ -60,6 +60,18 @@ fn built_lazily_once_per_executable() {
 }
 
 #[test]
+fn built_from_the_program_that_was_there_at_the_start() {
+    let dir = tempfile::tempdir().unwrap();
+    let executable = dir.path().join("program");
+    let size = fs::copy(std::env::current_exe().unwrap(), &executable).unwrap();
+    let store = open_store_with_builtin(dir.path(), &executable);
+
+    fs::remove_file(&executable).unwrap();
+    fs::write(&executable, "an upgrade").unwrap();
+    assert!(store.resolve(IMAGE_NAME).unwrap().size >= size);
+}
+
+#[test]
 fn user_image_with_same_name_is_kept() {
     let dir = tempfile::tempdir().unwrap();
     let own = std::env::current_exe().unwrap();
