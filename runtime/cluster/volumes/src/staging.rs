@@ -33,7 +33,10 @@ pub fn check_space(file: &File, bytes: u64) -> io::Result<()> {
         return Ok(());
     }
     let (free, needed, reserve) = (free >> 20, bytes.div_ceil(1 << 20), MIN_FREE_BYTES >> 20);
-    let message = format!("{free} MiB are free, at least {needed} MiB are needed, and {reserve} MiB must stay free");
+    let message = match needed {
+        0 => format!("{free} MiB are free, and {reserve} MiB must stay free"),
+        _ => format!("{free} MiB are free, at least {needed} MiB are needed, and {reserve} MiB must stay free"),
+    };
     Err(io::Error::new(io::ErrorKind::StorageFull, message))
 }
 
