@@ -1,13 +1,15 @@
-//! Times the commands and routes of the manual on three hosts, at a usual size and at ten times that.
+//! Times the commands and routes of the manual on three hosts, at a usual size and at ten times that. A fourth host
+//! is spare: it joins, leaves and recovers.
 //!
 //! `commands/fill.sh` makes the data, and `commands/timed.txt` lists what is timed.
 
+use std::net::SocketAddr;
 use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use anyhow::ensure;
-use berth_harness::{Berth, Hosts, Scratch, run};
+use berth_harness::{Berth, Hosts, Registry, Scratch, run};
 
 use crate::stats::{configured_rounds, median, print_table};
 
@@ -19,12 +21,16 @@ const TIMED: &str = include_str!("commands/timed.txt");
 const SIZES: [u32; 2] = [10, 100];
 /// The part fails if ten times the size costs more than this many times as long.
 const MAX_RATIO: f64 = 15.0;
+const SPARE_HOST: u8 = 3;
+/// The row that no script can time, since the harness owns the daemons.
+const RESTART_ROW: &str = "berth serve, until a member with containers is ready again";
 const TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Runs scripts as a user on the first host would.
 struct Terminal<'a> {
     hosts: &'a Hosts,
     directory: &'a Path,
+    registry: SocketAddr,
     size: u32,
 }
 
@@ -41,6 +47,8 @@ impl Terminal<'_> {
             .env("PROGRAM", self.hosts.binary().program())
             .env("CLUSTER_SOCKET", socket("cluster.sock"))
             .env("ENGINE_SOCKET", socket("berth.sock"))
+            .env("SPARE_SOCKET", self.hosts.path(SPARE_HOST, "berth.sock"))
+            .env("REGISTRY", self.registry.to_string())
             .env("N", self.size.to_string());
 
         let started = Instant::now();
@@ -70,12 +78,24 @@ fn parts_of(line: &str) -> (&str, &str, &str) {
     (before, timed, after)
 }
 
+fn time_restart(hosts: &mut Hosts) -> f64 {
+    let round = |_| {
+        hosts.process(0).stop();
+        let started = Instant::now();
+        hosts.start_host(0, "host0");
+        started.elapsed().as_secs_f64() * 1e3
+    };
+    median((0..configured_rounds(3)).map(round).collect())
+}
+
 /// Prints a row for each line, the worst growth first. Fails if a line fails, or grows faster than its job.
 pub(crate) fn measure(berth: &Berth) -> anyhow::Result<()> {
-    let hosts = Hosts::start(berth, 3);
-    (0..3).for_each(|host| hosts.install_restic(host));
+    let mut hosts = Hosts::start(berth, SPARE_HOST);
     hosts.join_all_with_network("encrypted");
+    hosts.add_host();
+    (0..=SPARE_HOST).for_each(|host| hosts.install_restic(host));
     let scratch = Scratch::new();
+    let registry = hosts.lan.on_host(0, || Registry::start(&scratch));
     let lines = Vec::from_iter(TIMED.lines().filter(|line| !line.is_empty() && !line.starts_with('#')));
 
     let mut times = Vec::new();
@@ -83,13 +103,17 @@ pub(crate) fn measure(berth: &Berth) -> anyhow::Result<()> {
         let terminal = Terminal {
             hosts: &hosts,
             directory: scratch.path(),
+            registry: registry.address(),
             size,
         };
         eprintln!("filled to {size} in {:.0} ms", terminal.run(FILL_SCRIPT)?);
         let time = |line: &&str| terminal.time(line).inspect_err(|error| eprintln!("{error}")).ok();
-        times.push(Vec::from_iter(lines.iter().map(time)));
+        let mut column = Vec::from_iter(lines.iter().map(time));
+        column.push(Some(time_restart(&mut hosts)));
+        times.push(column);
     }
 
+    let lines = [lines, vec![RESTART_ROW]].concat();
     let measured = lines.iter().enumerate().filter_map(|(index, line)| {
         let (small, large) = (times[0][index]?, times[1][index]?);
         Some((parts_of(line).1, small, large, large / small))

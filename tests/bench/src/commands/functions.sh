@@ -9,3 +9,5 @@ keys() { local path=$1; shift; curl -sSf "$@" "http://127.0.0.1:2379$path"; }
 inside() { here exec reader wget -qO- "http://keys.berth.internal:2379$1"; }
 # Prints a line N times `$1` times, with the number in place of each &.
 repeat() { seq $((N * $1)) | sed "s|.*|$2|"; }
+spare() { "$PROGRAM" -H "unix://$SPARE_SOCKET" "$@"; }
+join_token() { berth cluster token | grep -o 'berth-[^ ]*' | tail -1; }
