@@ -78,6 +78,13 @@ fn parts_of(line: &str) -> (&str, &str, &str) {
     (before, timed, after)
 }
 
+/// The lines of `timed.txt`, or only those that contain one of the comma-separated texts in `BERTH_BENCH_COMMANDS`.
+fn selected_lines() -> Vec<&'static str> {
+    let wanted = std::env::var("BERTH_BENCH_COMMANDS").unwrap_or_default();
+    let commands = TIMED.lines().filter(|line| !line.is_empty() && !line.starts_with('#'));
+    Vec::from_iter(commands.filter(|line| wanted.split(',').any(|text| line.contains(text))))
+}
+
 fn time_restart(hosts: &mut Hosts) -> f64 {
     let round = |_| {
         hosts.process(0).stop();
@@ -96,7 +103,7 @@ pub(crate) fn measure(berth: &Berth) -> anyhow::Result<()> {
     (0..=SPARE_HOST).for_each(|host| hosts.install_restic(host));
     let scratch = Scratch::new();
     let registry = hosts.lan.on_host(0, || Registry::start(&scratch));
-    let lines = Vec::from_iter(TIMED.lines().filter(|line| !line.is_empty() && !line.starts_with('#')));
+    let lines = selected_lines();
 
     let mut times = Vec::new();
     for size in SIZES {

@@ -29,7 +29,7 @@ berth compose up -d
 berth compose cp context/files db:/data/
 
 here rm -f reader 2>/dev/null || true
-here run -d --name reader --stop-signal KILL big sh -c "seq $((N * 1000)); cp -r /files /copies; sleep 100000"
+here run -d --name reader --stop-signal KILL big sh -c "seq $((N * 1000)); cp -r /files /copies; sleep 100000" > reader.id
 
 # One curl sends many requests over a few connections.
 curl -sSf -Z -XPUT -d value=0123456789abcdef "http://127.0.0.1:2379/v2/keys/fill/[$first-$N]/[1-1000]" > /dev/null

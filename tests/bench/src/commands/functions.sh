@@ -11,3 +11,8 @@ inside() { here exec reader wget -qO- "http://keys.berth.internal:2379$1"; }
 repeat() { seq $((N * $1)) | sed "s|.*|$2|"; }
 spare() { "$PROGRAM" -H "unix://$SPARE_SOCKET" "$@"; }
 join_token() { berth cluster token | grep -o 'berth-[^ ]*' | tail -1; }
+# Deploys the project with one service changed.
+deploy_change() {
+    echo "services: {s3: {environment: [CHANGE=$RANDOM]}}" > change.yaml
+    berth compose -f compose.yaml -f change.yaml up -d
+}
