@@ -30,6 +30,26 @@ fn the_command_reference_is_current() {
 }
 
 #[test]
+fn the_help_says_what_each_removal_deletes() {
+    let help = |group: &str, action: &str| {
+        let output = berth().run(&[group, action, "--help"]);
+        Vec::from_iter(output.ok().split_whitespace()).join(" ")
+    };
+
+    assert!(help("volume", "rm").contains("loses its data"));
+    assert!(help("volume", "prune").contains("--all Also delete unused named volumes"));
+    for group in ["image", "system"] {
+        assert!(
+            help(group, "prune").contains("--all Also remove tagged images"),
+            "{group}"
+        );
+    }
+    for group in ["container", "network"] {
+        assert!(!help(group, "prune").contains("--all"), "{group}");
+    }
+}
+
+#[test]
 fn the_reference_has_every_setting() {
     let page = generate();
     let section = |command: &str| {

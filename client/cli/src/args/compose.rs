@@ -187,9 +187,12 @@ pub(crate) struct ServicesArgs {
 /// Services that have not changed keep their containers. In the foreground it shows the output of all services, and Ctrl-C stops
 /// them.
 ///
-/// With -H cluster, a project that has deploy keys runs as a stack: up builds what has changed, rolls it out across
-/// the hosts, waits, and exits with 1 if a service is not healthy. There, Ctrl-C or SIGTERM cancels what has not begun,
-/// and leaves the services running. After a lost connection, the cluster finishes the deploy.
+/// With -H cluster, a project runs as a stack if a service has an HTTPS route, a schedule, or a deploy key such as
+/// replicas. The deploy keys resources, restart_policy and labels do not make a stack. A stack stays one until down.
+///
+/// For a stack, up builds what has changed, rolls it out across the hosts, waits, and exits with 1 if a service is not
+/// healthy. Ctrl-C or SIGTERM cancels what has not begun, and leaves the services running. After a lost connection, the
+/// cluster finishes the deploy.
 #[derive(Debug, Clone, Default, Args)]
 pub(crate) struct UpArgs {
     /// Services, with their dependencies; defaults to all
@@ -211,7 +214,7 @@ pub(crate) struct UpArgs {
     #[arg(long, value_name = "TIME", require_equals = true, value_parser = parse_trial_time)]
     #[arg(conflicts_with_all = ["no_stack", "no_start"])]
     canary: Option<Option<Duration>>,
-    /// In a cluster, run plain containers even if the project has deploy keys
+    /// In a cluster, run plain containers even if the files ask for a stack
     #[arg(long)]
     pub(crate) no_stack: bool,
     /// Create the containers without starting them
@@ -592,7 +595,7 @@ pub(crate) struct ComposeRmArgs {
     #[arg(short, long)]
     pub(crate) volumes: bool,
     /// Do not prompt for confirmation; there is no prompt without a terminal
-    #[arg(short, long)]
+    #[arg(short, long, visible_alias = "yes", visible_short_alias = 'y')]
     pub(crate) force: bool,
 }
 

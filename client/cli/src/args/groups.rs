@@ -1,6 +1,6 @@
 //! docker's management commands: container, image, volume, network, system.
 
-use clap::{Args, Subcommand};
+use clap::{Arg, Args, Subcommand};
 
 use super::output_flag::DriverOptions;
 use super::source::parse_source;
@@ -10,6 +10,16 @@ use super::{
     PauseArgs, PortArgs, PsArgs, PullArgs, PushArgs, RenameArgs, RestartArgs, RmArgs, RmiArgs, RunArgs, SaveArgs,
     SearchArgs, StartArgs, StatsArgs, StopArgs, TagArgs, TopArgs, UnpauseArgs, UpdateContainerArgs, WaitArgs,
 };
+
+/// Gives one command its own help for a flag that several commands share.
+fn with_help(help: &'static str) -> impl FnOnce(Arg) -> Arg {
+    move |flag: Arg| flag.help(help)
+}
+
+/// Leaves out of one command's help a shared flag that has no effect there.
+fn hidden(flag: Arg) -> Arg {
+    flag.hide(true)
+}
 
 /// The docker commands whose names do not overlap with other berth commands.
 #[derive(Debug, Clone, Subcommand)]
@@ -75,7 +85,10 @@ pub(crate) enum ContainerCommand {
     Ls(PsArgs),
     Pause(PauseArgs),
     Port(PortArgs),
-    /// Remove all stopped containers
+    /// Remove stopped containers
+    ///
+    /// With -H cluster, name one host with --filter node=NAME.
+    #[command(mut_arg("all", hidden))]
     Prune(PruneArgs),
     Rename(RenameArgs),
     Restart(RestartArgs),
@@ -90,17 +103,17 @@ pub(crate) enum ContainerCommand {
     Wait(WaitArgs),
 }
 
-/// Flags shared by the prune commands.
+/// Flags shared by the prune commands. Each command words the help of `--all`, or hides that flag.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct PruneArgs {
-    /// For images: remove all unused ones. For volumes: also remove named ones
+    /// Remove all unused objects
     #[arg(short, long)]
     pub(crate) all: bool,
     /// Prune only matching objects, such as until=24h, label=a=b
     #[arg(long, value_name = "KEY=VALUE")]
     pub(crate) filter: Vec<String>,
     /// Do not prompt for confirmation; there is no prompt without a terminal
-    #[arg(short, long)]
+    #[arg(short, long, visible_alias = "yes", visible_short_alias = 'y')]
     pub(crate) force: bool,
 }
 
@@ -122,8 +135,10 @@ pub(crate) enum ImageCommand {
     Load(LoadArgs),
     /// Remove untagged images, or all unused images with --all
     ///
-    /// In a cluster it does so on all hosts, and says how much each has freed. Without a filter, it also removes their
-    /// build cache. --filter node=NAME removes only the images of one host. What a service or a release needs stays.
+    /// With -H cluster, it prunes all hosts and prints the space freed on each. Without a filter, it then also removes
+    /// their build cache. --filter node=NAME removes only the images of one host. Images that a service or a release
+    /// needs are kept.
+    #[command(mut_arg("all", with_help("Also remove tagged images that no container uses")))]
     Prune(PruneArgs),
     Pull(PullArgs),
     Push(PushArgs),
@@ -138,6 +153,10 @@ pub(crate) struct VolumeArgs {
     #[command(subcommand)]
     pub(crate) command: VolumeCommand,
 }
+
+const VOLUME_RM_FORCE_HELP: &str = "\
+Delete a volume even if a service still needs it: a stopped or scaled-down service whose containers are gone loses \
+its data. Also ignore volumes that do not exist";
 
 /// Subcommands of `berth volume`.
 #[derive(Debug, Clone, Subcommand)]
@@ -205,10 +224,17 @@ pub(crate) enum VolumeCommand {
         force: bool,
     },
     /// Remove unused anonymous volumes, or all unused volumes with --all
+    ///
+    /// Volumes that a service needs are kept, and so are the NAME.moved-ID volumes that a move or restore leaves
+    /// behind. With -H cluster, name one host with --filter node=NAME.
+    #[command(mut_arg("all", with_help("Also delete unused named volumes, with all their data")))]
     Prune(PruneArgs),
     Restore(VolumeRestoreArgs),
-    /// Remove volumes
-    #[command(visible_alias = "remove")]
+    /// Remove volumes, with all their data
+    ///
+    /// Even with --force, it fails for a volume of a protected project, and for a volume that a running or stopped
+    /// container mounts.
+    #[command(visible_alias = "remove", mut_arg("force", with_help(VOLUME_RM_FORCE_HELP)))]
     Rm(RemoveArgs),
     /// Show the state of all backups, or the snapshots of one volume
     ///
@@ -282,13 +308,13 @@ pub(crate) struct InspectByNameArgs {
     pub(crate) template: Option<String>,
 }
 
-/// Volumes or networks to remove.
+/// Volumes or networks to remove. For volumes, `--force` does more and has its own help.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct RemoveArgs {
     /// Names or IDs of the volumes or networks to remove
     #[arg(required = true, value_name = "NAME")]
     pub(crate) names: Vec<String>,
-    /// Do not fail if the object does not exist
+    /// Ignore networks that do not exist
     #[arg(short, long)]
     pub(crate) force: bool,
 }
@@ -345,6 +371,9 @@ pub(crate) enum NetworkCommand {
     #[command(visible_alias = "list")]
     Ls(ListArgs),
     /// Remove networks without containers
+    ///
+    /// Networks that a service needs are kept. With -H cluster, name one host with --filter node=NAME.
+    #[command(mut_arg("all", hidden))]
     Prune(PruneArgs),
     /// Remove networks
     #[command(visible_alias = "remove")]
@@ -424,7 +453,7 @@ pub(crate) struct BuilderArgs {
 /// Subcommands of `berth builder`.
 #[derive(Debug, Clone, Subcommand)]
 pub(crate) enum BuilderCommand {
-    /// Remove the build cache; in a cluster, that of all hosts
+    /// Remove the build cache; with -H cluster, on all hosts
     Prune(BuilderPruneArgs),
 }
 
@@ -434,11 +463,11 @@ pub(crate) struct BuilderPruneArgs {
     /// Accepted for docker's scripts: the whole cache is always removed
     #[arg(short, long)]
     pub(crate) all: bool,
-    /// In a cluster, prune only this host
+    /// With -H cluster, prune only this host
     #[arg(long, value_name = "node=NAME")]
     pub(crate) filter: Vec<String>,
     /// Do not prompt for confirmation; there is no prompt without a terminal
-    #[arg(short, long)]
+    #[arg(short, long, visible_alias = "yes", visible_short_alias = 'y')]
     pub(crate) force: bool,
 }
 
@@ -459,7 +488,10 @@ pub(crate) enum SystemCommand {
     Events(EventsArgs),
     /// Print the state of the engine
     Info(InfoArgs),
-    /// Remove stopped containers, unused networks, untagged images and, with --volumes, unused volumes
+    /// Remove stopped containers, unused networks, untagged images and, with --volumes, unused anonymous volumes
+    ///
+    /// Named volumes are kept, also with --all. With -H cluster, name one host with --filter node=NAME.
+    #[command(mut_arg("all", with_help("Also remove tagged images that no container uses")))]
     Prune(SystemPruneArgs),
 }
 

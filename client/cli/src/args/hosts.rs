@@ -116,8 +116,8 @@ pub(crate) struct RebalanceArgs {
     /// Only show what would move
     #[arg(long)]
     pub(crate) dry_run: bool,
-    /// Do not prompt for confirmation
-    #[arg(short, long)]
+    /// Do not prompt for confirmation; there is no prompt without a terminal
+    #[arg(short, long, visible_alias = "yes", visible_short_alias = 'y')]
     pub(crate) force: bool,
 }
 
@@ -151,7 +151,7 @@ pub(crate) enum ClusterAction {
     Init(ClusterInitArgs),
     /// Print the command that joins another host to this cluster
     ///
-    /// Its token is valid for one day after it was last printed.
+    /// The token expires one day after it was last printed. Until then, this command prints the same token again.
     Token {
         /// Revoke the current token, and print a new one
         #[arg(long)]
@@ -267,8 +267,8 @@ pub(crate) struct HttpsSettingFlags {
 /// Where the cluster reports its problems.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct AlertSettingFlags {
-    /// Post problems and their ends to this webhook of a chat or a program, and send a test now; - reads it from
-    /// standard input, and '' stops alerts
+    /// Send alerts to this webhook of a chat or a program, and send a test alert now; - reads the URL from standard
+    /// input, and '' stops alerts
     #[arg(long, value_name = "URL")]
     pub(crate) notify_url: Option<String>,
     /// Name the chat behind --notify-url, if the URL does not show it

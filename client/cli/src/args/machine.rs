@@ -64,7 +64,7 @@ pub(crate) enum MachineCommand {
         #[command(flatten)]
         machines: MachineNamesArgs,
         /// Do not prompt for confirmation
-        #[arg(short, long)]
+        #[arg(short, long, visible_alias = "yes", visible_short_alias = 'y')]
         force: bool,
     },
     /// Remove machines from the cluster
