@@ -76,30 +76,50 @@ fn is_listed(command: &Command) -> bool {
 }
 
 impl Page {
-    /// Adds a command and its subcommands.
+    /// Adds a command and its subcommands. Subcommands that only repeat an earlier command share one line of links.
     fn add(&mut self, parent: &str, command: &Command) {
         let path = format!("{parent} {}", command.get_name());
-        let about = plain(command.get_long_about().or(command.get_about()));
+        let about = description(command);
         let entries = entries(command, false);
-        let _ = write!(self.text, "\n### {path}\n\n");
-        let is_same = |other: &&Section| other.about == about && other.entries == entries;
-        if let Some(same) = self.sections.iter().find(is_same) {
-            let _ = writeln!(self.text, "See {}.", link(&same.path));
-        } else {
-            let arguments = self.list_arguments(&entries);
-            self.text += &describe_command(command, &about);
-            if !arguments.is_empty() {
-                let _ = write!(self.text, "\n{arguments}");
-            }
-            self.sections.push(Section {
-                path: path.clone(),
-                about,
-                entries,
-            });
+        let arguments = self.list_arguments(&entries);
+        let _ = write!(self.text, "\n### {path}\n\n{}", describe_command(command, &about));
+        if !arguments.is_empty() {
+            let _ = write!(self.text, "\n{arguments}");
         }
+        self.sections.push(Section {
+            path: path.clone(),
+            about,
+            entries,
+        });
+
+        let mut aliases = Vec::new();
+        let mut own_commands = Vec::new();
         for inner in command.get_subcommands().filter(|inner| is_listed(inner)) {
+            match self.find_same(inner) {
+                Some(same) => aliases.push(link(inner.get_name(), &same.path)),
+                None => own_commands.push(inner),
+            }
+        }
+        if !aliases.is_empty() {
+            let line = format!(
+                "These subcommands are aliases of other commands: {}.",
+                aliases.join(", ")
+            );
+            let _ = write!(self.text, "\n{}", wrap(&line, "", "", LINE_WIDTH));
+        }
+
+        for inner in own_commands {
             self.add(&path, inner);
         }
+    }
+
+    /// The earlier command that has this one's description and arguments.
+    fn find_same(&self, command: &Command) -> Option<&Section> {
+        let about = description(command);
+        let entries = entries(command, false);
+        self.sections
+            .iter()
+            .find(|other| other.about == about && other.entries == entries)
     }
 
     /// Lists the arguments, and only names those that the most similar earlier command has too.
@@ -117,7 +137,7 @@ impl Page {
             } else {
                 code_list(shared.iter().map(|(name, _)| name))
             };
-            text += &list_item(&format!("As for {}: {names}.", link(&other.path)));
+            text += &list_item(&format!("As for {}: {names}.", link(&other.path, &other.path)));
         }
         text
     }
@@ -181,12 +201,17 @@ fn describe_argument(arg: &Arg) -> Entry {
     (name, list_item(&text))
 }
 
+fn description(command: &Command) -> String {
+    plain(command.get_long_about().or(command.get_about()))
+}
+
 fn plain(text: Option<&StyledStr>) -> String {
     text.map(ToString::to_string).unwrap_or_default()
 }
 
-fn link(path: &str) -> String {
-    format!("[{path}](#{})", path.replace(' ', "-"))
+/// A link to the section of the command `path`.
+fn link(label: &str, path: &str) -> String {
+    format!("[{label}](#{})", path.replace(' ', "-"))
 }
 
 fn list_item(text: &str) -> String {
