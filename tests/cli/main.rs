@@ -71,7 +71,6 @@ fn help_lists_every_command() {
         "ui",
         "why",
         "status",
-        "mk",
         "tree",
         "lock",
         "elect",

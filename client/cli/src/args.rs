@@ -111,10 +111,13 @@ pub(crate) use volume_policy::VolumePolicyArgs;
 pub(crate) const LOCAL_SOCKET: &str = "unix:///run/berth/berth.sock";
 
 const INTRODUCTION: &str = "\
-Berth runs containers on 1 to 100 hosts behind the Docker API, and deploys Compose projects across them. Its \
-replicated store speaks etcd's v2 and v3 APIs, and has the address of every running container under \
-/services/NAME/PORT-PROTOCOL. You can keep using docker, etcdctl and curl. The manual is in docs/ of the source, \
-which the package installs in /usr/share/doc/berth.
+Berth runs containers on 1 to 100 hosts behind the Docker API, and deploys Compose projects across them. You can \
+keep using docker, etcdctl and curl. The manual is in docs/ of the source, which the package installs in \
+/usr/share/doc/berth.
+
+Berth's replicated store speaks etcd's v2 and v3 APIs. It lists each exposed or published port of a healthy container \
+under /services/NAME/PORT-PROTOCOL. Containers reach the store at http://keys.berth.internal:2379, without a password. \
+For other machines, `berth access grant` creates a client certificate.
 
 `berth demo` gives a tour. To get from one host to a deployed stack, run these as root:
 
@@ -123,7 +126,7 @@ which the package installs in /usr/share/doc/berth.
     berth join TOKEN                  # on the other hosts
     berth -H cluster compose up -d    # beside a compose.yaml; berth compose --help has one
     berth -H cluster compose ps       # what runs on which host
-    berth status                      # what needs a person";
+    berth status                      # problems, and how to fix them";
 
 /// Service discovery and containers in one binary.
 #[derive(Debug, Parser)]
@@ -276,14 +279,21 @@ pub(crate) enum Command {
     Get(GetArgs),
     Ls(LsArgs),
     Watch(WatchArgs),
+    // These six names are etcdctl's. They work for scripts, and the help teaches the flags of `set` and `rm` instead.
+    #[command(hide = true)]
     Mk(MkArgs),
     /// Create a directory in the key-value store
+    #[command(hide = true)]
     Mkdir(DirArgs),
     /// Create a directory, or set a new TTL if the key exists
+    #[command(hide = true)]
     Setdir(DirArgs),
     /// Set a new TTL on a directory
+    #[command(hide = true)]
     Updatedir(DirArgs),
+    #[command(hide = true)]
     Update(UpdateArgs),
+    #[command(hide = true)]
     Rmdir(RmdirArgs),
     Tree(TreeArgs),
     Lookup(LookupArgs),
@@ -379,6 +389,50 @@ mod tests {
     #[test]
     fn compose_up_takes_a_wait_timeout_without_wait() {
         assert!(Cli::try_parse_from("berth compose up -d --wait-timeout 60".split(' ')).is_ok());
+    }
+
+    #[test]
+    fn hidden_commands_and_flags_are_accepted() {
+        for line in [
+            "berth mk --in-order /a 1",
+            "berth mkdir /a",
+            "berth setdir /a",
+            "berth updatedir /a --ttl 5",
+            "berth update /a 1",
+            "berth rmdir /a",
+            "berth -C http://127.0.0.1:1 --no-sync ls",
+            "berth store --ca-file a --peer-ca-file b --store-username c:d",
+            "berth container prune --all",
+            "berth network prune -a",
+        ] {
+            assert!(Cli::try_parse_from(line.split(' ')).is_ok(), "{line}");
+        }
+    }
+
+    #[test]
+    fn yes_skips_the_prompts_that_force_skips() {
+        for command in [
+            "container prune",
+            "image prune",
+            "volume prune",
+            "network prune",
+            "system prune",
+            "builder prune",
+            "compose rm",
+            "rebalance",
+            "machine regenerate-certs a",
+        ] {
+            for flag in ["--yes", "-y", "--force", "-f"] {
+                let line = format!("berth {command} {flag}");
+                let cli = Cli::try_parse_from(line.split(' ')).expect(&line);
+                assert!(format!("{:?}", cli.command).contains("force: true"), "{line}");
+            }
+        }
+    }
+
+    #[test]
+    fn yes_forces_no_removal_of_a_volume() {
+        assert!(Cli::try_parse_from("berth volume rm --yes data".split(' ')).is_err());
     }
 
     #[test]

@@ -22,8 +22,8 @@ pub(crate) const MAX_FILE_BYTES: u64 = 1 << 20;
 /// Far more than a request can carry of variables, labels or a seccomp profile. A longer file is refused.
 const MAX_TEXT_FILE_BYTES: u64 = 64 << 20;
 
-/// Flags that are not allowed in a config file.
-const COMMAND_LINE_ONLY_FLAGS: [&str; 3] = ["config", "help", "version"];
+/// Flags that are not allowed in a config file. A flag that the help merely hides, such as `--ca-file`, is allowed.
+const COMMAND_LINE_ONLY_FLAGS: [&str; 4] = ["config", "help", "until-stdin-ends", "version"];
 
 /// An error from parsing the command line or the config file.
 #[derive(Debug)]
@@ -129,7 +129,7 @@ fn settings_from_etcd_env(
     for arg in store.into_iter().flat_map(Command::get_arguments) {
         let aliases = arg.get_all_aliases().unwrap_or_default();
         let names = arg.get_long().into_iter().chain(aliases);
-        for name in names.filter(|name| !arg.is_hide_set() && !COMMAND_LINE_ONLY_FLAGS.contains(name)) {
+        for name in names.filter(|name| !COMMAND_LINE_ONLY_FLAGS.contains(name)) {
             let name = format!("ETCD_{}", name.to_uppercase().replace('-', "_"));
             if let Some(value) = variable(&name).filter(|value| !value.is_empty()) {
                 let invalid = |reason| format!("{name}: {reason}");
@@ -226,9 +226,7 @@ fn find_setting<'a>(server: &'a Command, name: &str) -> Option<&'a Arg> {
     if COMMAND_LINE_ONLY_FLAGS.contains(&name) {
         return None;
     }
-    server
-        .get_arguments()
-        .find(|arg| arg.get_long() == Some(name) && !arg.is_hide_set())
+    server.get_arguments().find(|arg| arg.get_long() == Some(name))
 }
 
 /// Converts a TOML value to command-line syntax.
@@ -295,6 +293,7 @@ mod tests {
             "stop_containers=true"
         );
         assert_eq!(parse_to_string("serve", "ttl = 5\nname = \"x\""), "name=x ttl=5");
+        assert_eq!(parse_to_string("store", "ca-file = \"ca.pem\""), "ca_file=ca.pem");
         assert_eq!(parse_to_string("store", "# nothing\n"), "");
     }
 
@@ -313,6 +312,8 @@ mod tests {
             ("ETCD_MAX_WALS", "5", Some("")),
             ("ETCD_CLIENT_CERT_AUTH", "1", Some("true")),
             ("ETCD_CLIENT_CERT_AUTH", "yes", None),
+            ("ETCD_CA_FILE", "ca.pem", Some("ca.pem")),
+            ("ETCD_PEER_CA_FILE", "ca.pem", Some("ca.pem")),
             ("ETCD_AUTH_TOKEN_TTL", "60", Some("60")),
         ] {
             let variable = |wanted: &str| (wanted == name).then(|| value.to_owned());

@@ -39,7 +39,6 @@ const COMMAND_CATEGORIES: [(&str, &[&str]); 9] = [
             "https",
             "ui",
             "access",
-            "machine",
             "drain",
             "rebalance",
             "recover",
@@ -63,24 +62,7 @@ const COMMAND_CATEGORIES: [(&str, &[&str]); 9] = [
         "Engine",
         &["info", "system", "container", "image", "builder", "volume", "network"],
     ),
-    (
-        "Keys",
-        &[
-            "set",
-            "get",
-            "ls",
-            "tree",
-            "watch",
-            "mk",
-            "update",
-            "mkdir",
-            "setdir",
-            "updatedir",
-            "rmdir",
-            "exec-watch",
-            "export",
-        ],
-    ),
+    ("Keys", &["set", "get", "ls", "tree", "watch", "exec-watch", "export"]),
     (
         "Services",
         &[
@@ -108,7 +90,7 @@ const COMMAND_CATEGORIES: [(&str, &[&str]); 9] = [
             "cert",
         ],
     ),
-    ("Others", &["version", "completion", "help"]),
+    ("Others", &["machine", "version", "completion", "help"]),
 ];
 
 /// Prints the top-level help instead of clap's, if that was requested or the command is missing. Returns whether the
@@ -246,7 +228,9 @@ mod tests {
     fn daily_help_is_brief_and_full_help_is_grouped() {
         let daily = daily_help().to_string();
         assert!(daily.lines().count() < 50 && daily.contains("\n  lookup "), "{daily}");
+        assert!(daily.contains("keys.berth.internal"), "{daily}");
         let all = full_help().to_string();
+        assert!(!all.contains("setdir") && !all.contains("--no-sync"), "{all}");
         for part in [
             "Usage: berth [OPTIONS] <COMMAND>\n",
             "\nImages:\n  images ",

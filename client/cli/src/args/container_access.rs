@@ -4,7 +4,7 @@ use clap::Args;
 
 /// Show or set whether containers can use the keys API at keys.berth.internal:2379
 ///
-/// It is on in a new store, and off in an upgraded one. The setting applies to all hosts.
+/// The setting applies to all hosts, and is on in a new store.
 #[derive(Debug, Args)]
 pub(crate) struct ContainerAccessArgs {
     /// The new setting; off also closes the containers' connections

@@ -36,6 +36,7 @@ pub struct StoreDnsFlags {
     #[arg(
         long,
         env,
+        hide = true,
         hide_env_values = true,
         value_name = "NAME:PASSWORD",
         help_heading = "DNS"

@@ -14,10 +14,10 @@ use super::containers::ImportArgs;
 #[command(next_help_heading = "Store connections (before a key command)")]
 pub(crate) struct StoreClientFlags {
     /// Store endpoints; same as --endpoints
-    #[arg(short = 'C', long, value_name = "URL[,URL]")]
+    #[arg(short = 'C', long, value_name = "URL[,URL]", hide = true)]
     pub(crate) peers: Option<String>,
     /// Use only the given endpoints, without syncing the member list; berth always does this
-    #[arg(long)]
+    #[arg(long, hide = true)]
     pub(crate) no_sync: bool,
     /// Timeout for a request to one store member, such as 500ms or 10s
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
@@ -70,6 +70,8 @@ pub(crate) struct KeyspaceFlags {
 }
 
 /// Write a key and print its value.
+///
+/// To add a key whose name the store numbers, as for a queue, use `berth mk --in-order DIR VALUE`.
 ///
 /// Exit codes match etcdctl's: 1 usage error, 2 store unreachable, 4 request rejected.
 #[derive(Debug, Clone, Args)]
@@ -290,8 +292,10 @@ pub(crate) struct LookupArgs {
 ///
 /// Prints the problems that concern the name, one line per instance, and recent changes. In a cluster it also
 /// explains why a container was placed on its host, what it is waiting for, or why no host was eligible. Queries
-/// the store and, if reachable, the engine (--host). Exit code 1 means that the name resolves to nothing, and is
-/// no schedule that waits.
+/// the store and, if reachable, the engine (--host).
+///
+/// Exits with 1 if clients cannot find NAME. A scheduled job exits with 0 during and between its runs, unless it has a
+/// serious problem.
 ///
 /// Example: berth why web
 #[derive(Debug, Clone, Args)]
@@ -396,8 +400,8 @@ pub(crate) struct ExecWatchArgs {
 /// The command gets the lock index in BERTH_LOCK_INDEX. The index increases with each holder, so it works as
 /// a fencing token: a database can reject writes with a lower index than the last one seen.
 ///
-/// If the store serves etcd 0.4's lock module, the lock is at /mod/v2/lock/KEY; otherwise waiters queue as
-/// in-order keys under KEY.
+/// Berth's store serves the lock at /mod/v2/lock/KEY. On a store without that API, waiters queue as in-order keys
+/// under KEY.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct LockArgs {
     /// Seconds until the lock is released after its holder dies; the holder renews it after a third of that time
@@ -546,9 +550,9 @@ pub(crate) enum MemberCommand {
     },
 }
 
-/// Check the health of every member.
+/// Check the members of a store that runs without engines.
 ///
-/// Exit code 5 means that at least one member is unhealthy.
+/// Exit code 5 means that at least one member is unhealthy. For hosts that run `berth serve`, use `berth status`.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct HealthArgs {
     /// Repeat the health check every ten seconds until Ctrl-C

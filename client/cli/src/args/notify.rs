@@ -3,22 +3,22 @@
 use berth_sdk::Endpoint;
 use clap::{ArgGroup, Args};
 
-/// Run a command or call a webhook when a problem begins or ends, or a service loses instances.
+/// Send alerts to a command or webhook when a problem begins or ends, or a service loses instances.
 ///
 /// It reports what `berth status` lists, with the delays of the cluster's own alerts and without details, and a store
-/// that it cannot reach. Events within one second share a JSON notification: `text` is a readable summary, and
-/// `notices` has the fields of each. Delivery is attempted five times. Restarts, finished jobs and the tasks that a
-/// deploy or drain replaces are not reported. It reconnects for ever, also over ssh. For a chat, the cluster needs no
-/// such process: see --notify-url of `berth cluster set`.
+/// that it cannot reach. Events within one second share one JSON alert: `text` is a readable summary, and `notices` has
+/// the fields of each event. Delivery is attempted five times. Restarts, finished jobs and the tasks that a deploy or
+/// drain replaces are not reported. It reconnects for ever, also over ssh. For a chat, the cluster needs no such
+/// process: see --notify-url of `berth cluster set`.
 ///
 /// Example: berth notify --url "$CHAT_HOOK"
 #[derive(Debug, Clone, Args)]
 #[command(group = ArgGroup::new("receiver").required(true).multiple(true))]
 pub(crate) struct NotifyArgs {
-    /// Command to run for each notification; it gets the JSON on standard input
+    /// Command to run for each alert; it gets the JSON on standard input
     #[arg(long, value_name = "COMMAND", group = "receiver")]
     pub(crate) command: Option<String>,
-    /// Webhook URL to POST each JSON notification to
+    /// Webhook URL to POST each JSON alert to
     #[arg(long, value_name = "URL", value_parser = parse_url, group = "receiver")]
     pub(crate) url: Option<HookUrl>,
     /// Services to report on; defaults to all
@@ -29,7 +29,7 @@ pub(crate) struct NotifyArgs {
     pub(crate) prefix: String,
 }
 
-/// The webhook URL that notifications are sent to.
+/// The webhook URL that alerts are sent to.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct HookUrl {
     pub(crate) server: Endpoint,

@@ -8,7 +8,9 @@ use clap::Args;
 use super::servers::default_listen_client;
 use super::tls::GatewayTlsFlags;
 
-/// Take a backup of a live store
+/// Save the store's keys to a file; for volumes, see `berth volume backup`
+///
+/// The file has no volumes and no images. To back up a whole cluster, use `berth cluster set --backup-to`.
 ///
 /// Writes a consistent snapshot of one member: all keys, including hidden ones, with their indexes and TTLs,
 /// and the watch history. The file is verified after download, synced to disk before it is renamed into
@@ -61,9 +63,9 @@ pub struct RestoreArgs {
     pub cluster_dir: Option<PathBuf>,
 }
 
-/// Run a gateway to a store
+/// Run a proxy in front of a store
 ///
-/// The gateway stores no keys and forwards requests and watches to a reachable member. It tracks membership
+/// The proxy stores no keys and forwards requests and watches to a reachable member. It tracks membership
 /// changes. Specify the members with --endpoints, --initial-cluster, --discovery or --discovery-srv.
 #[derive(Debug, Clone, Args)]
 pub struct ProxyArgs {

@@ -71,7 +71,7 @@ pub struct StoreFlags {
     /// HTTP proxy for --discovery
     #[arg(long, env, value_name = "HOST:PORT", help_heading = "Store")]
     pub discovery_proxy: Option<String>,
-    /// What to do if the cluster of --discovery is full: exit, or proxy to run as a gateway to it
+    /// What to do if the cluster of --discovery is full: exit, or proxy to forward requests to it
     #[arg(
         long,
         env,
@@ -115,6 +115,8 @@ pub struct StoreFlags {
     ///
     /// New members can then be added; members of the old cluster can never join. Rejected while a quorum is
     /// still reachable. Remove the flag afterwards: once members have been added, starting with it fails.
+    ///
+    /// This is for a store that runs without engines. On the hosts of a cluster, use `berth cluster restore-quorum`.
     #[arg(long, env, help_heading = "Store")]
     pub force_new_cluster: bool,
     /// Number of log entries between snapshots
@@ -179,6 +181,8 @@ pub struct StoreFlags {
     #[arg(long, env, value_name = "HOST[,..]", value_delimiter = ',', help_heading = "Store")]
     pub host_whitelist: Vec<String>,
     /// Additional addresses that serve only /metrics and the health probes; https:// uses the client TLS settings
+    ///
+    /// This is for a store that runs without an engine. With `berth serve`, use --metrics-addr, which has all metrics.
     #[arg(
         long,
         alias = "listen-metrics-urls",
@@ -457,7 +461,7 @@ pub struct ServeArgs {
     #[arg(long, env, value_name = "NAME=VALUE", value_delimiter = ',')]
     pub label: Vec<String>,
     /// Seconds that a store member may be unreachable before this host takes its place; applies only if this
-    /// host is a gateway (a proxy, not a member)
+    /// host is a gateway, which is a host that is not a member
     #[arg(long, env, value_name = "SECONDS", default_value_t = 600)]
     pub replace_member_after: u64,
     /// TCP port of the Docker API for all hosts, such as tcp://0.0.0.0:3376; only with --tlsverify

@@ -3,7 +3,7 @@
 use berth_wire::clock::{NANOS_PER_SECOND, Timestamp, parse_since};
 use clap::Args;
 
-/// Show what needs a person, or what has happened.
+/// Show the current problems, or what has happened.
 ///
 /// Lists the problems of the cluster, or of a host without one: the serious ones first, each with its beginning in
 /// your time zone, its cause and the commands that help. The exit code is 1 if a problem is serious, and 2 if the

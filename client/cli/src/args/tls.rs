@@ -37,8 +37,8 @@ pub struct TlsFlags {
     /// Take the common name of a client's certificate as its user; needs --trusted-ca-file
     #[arg(long, env)]
     pub client_cert_auth: bool,
-    /// Legacy shorthand for --trusted-ca-file with --client-cert-auth
-    #[arg(long, env, value_name = "FILE")]
+    /// Short for --trusted-ca-file with --client-cert-auth
+    #[arg(long, env, value_name = "FILE", hide = true)]
     pub ca_file: Option<PathBuf>,
     /// Certificate revocation lists for clients: one or more in PEM, or one in DER
     #[arg(long, env, value_name = "FILE")]
@@ -64,8 +64,8 @@ pub struct TlsFlags {
     /// Accepted as in etcd; --peer-trusted-ca-file alone requires certificates
     #[arg(long, env)]
     pub peer_client_cert_auth: bool,
-    /// Legacy shorthand for --peer-trusted-ca-file with --peer-client-cert-auth
-    #[arg(long, env, value_name = "FILE")]
+    /// Short for --peer-trusted-ca-file with --peer-client-cert-auth
+    #[arg(long, env, value_name = "FILE", hide = true)]
     pub peer_ca_file: Option<PathBuf>,
     /// Certificate revocation lists for peers: one or more in PEM, or one in DER
     #[arg(long, env, value_name = "FILE")]
@@ -102,7 +102,7 @@ pub struct StoreTlsFlags {
 
 /// TLS flags of `berth proxy`, for both client and upstream connections.
 #[derive(Debug, Clone, Default, Args)]
-#[command(next_help_heading = "Gateway TLS")]
+#[command(next_help_heading = "Proxy TLS")]
 pub struct GatewayTlsFlags {
     /// Server certificate for client connections, PEM; addresses without a scheme then use https
     #[arg(long, env, value_name = "FILE")]

@@ -44,8 +44,7 @@ pub struct V3Flags {
         help_heading = "Store"
     )]
     pub watch_progress_notify_interval: Duration,
-    /// basic, or extensive to add the latency histogram of each v3 method, `grpc_server_handling_seconds`, to /metrics;
-    /// also --metrics, as in etcd
+    /// basic, or extensive to add the latency histogram of each v3 method, `grpc_server_handling_seconds`, to /metrics
     // `metrics` is only an alias, because `BERTH_METRICS` is the ambassador's address.
     #[arg(long, alias = "metrics", env, value_name = "LEVEL", default_value = "basic", value_parser = ["basic", "extensive"], help_heading = "Store")]
     pub metrics_level: String,

@@ -128,7 +128,7 @@ pub(super) const ETCD_ONLY_FLAGS: &[(&str, FlagKind, &str)] = &[
     (
         "proxy",
         FlagKind::Text,
-        "Set to on or readonly: a gateway to the members of --initial-cluster (off)",
+        "Set to on or readonly: a proxy for the members of --initial-cluster (off)",
     ),
     (
         "config-file",

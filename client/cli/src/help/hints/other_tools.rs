@@ -70,7 +70,7 @@ const COMMAND_SUGGESTIONS: &[(&str, Suggestion)] = &[
     ("mget", Instead("get KEY")),
     ("getset", Instead("set KEY VALUE")),
     ("mset", Instead("set KEY VALUE")),
-    ("setnx", Instead("mk KEY VALUE")),
+    ("setnx", Instead("set KEY VALUE --create")),
     ("setex", Instead("set KEY VALUE --ttl SECONDS")),
     ("expire", Instead("set KEY --refresh --ttl SECONDS")),
     ("ttl", Instead("get KEY --output extended")),
