@@ -128,8 +128,11 @@ fn a_plain_project_gets_its_data_back_and_other_data_needs_a_policy() {
 #[test]
 fn a_reverted_bind_is_neither_used_nor_saved_until_it_is_accepted() {
     let site = Site::start(1);
-    let file = "services: {app: {image: app, command: sleep 10000, stop_signal: SIGKILL, volumes: ['./data:/data']}}";
-    let project = Project::new(&site.hosts, "notes", file);
+    let service =
+        |bind: &str| format!("{{image: app, command: sleep 10000, stop_signal: SIGKILL, volumes: ['{bind}:/data']}}");
+    let (app, inner) = (service("./data"), service("./data/inner"));
+    let file = format!("services: {{app: {app}, inner: {inner}}}");
+    let project = Project::new(&site.hosts, "notes", &file);
     project.compose("up -d").ok();
     project.compose("exec -T app touch /data/rows").ok();
     let path = project.path("data").display().to_string();
@@ -144,7 +147,10 @@ fn a_reverted_bind_is_neither_used_nor_saved_until_it_is_accepted() {
 
     let reverted = "is older than its last snapshot";
     site.berth(&format!("volume backup {path}")).assert_fails(reverted);
-    project.compose("restart").assert_fails(reverted);
+    for name in ["app", "inner"] {
+        let restarted = project.compose(&format!("restart {name}"));
+        restarted.assert_fails(&format!("{path} {reverted}"));
+    }
 
     site.berth(&format!("volume abandon {path}")).ok();
     project.compose("up -d").ok();

@@ -1,12 +1,14 @@
 //! The check before every start: whether better data exists than a container would get (ADR 40).
 
 use std::collections::BTreeSet;
+use std::path::Path;
 
 use berth_plan::{MountSource, Propagation, UserMount};
 use berth_wire::binds::bound_directory;
 use berth_wire::data::{Evidence, Standing, is_bind};
 use berth_wire::host_paths::holds_files;
 use berth_wire::labels::{COMPOSE_PROJECT_LABEL, COMPOSE_SERVICE_LABEL, deployed_project};
+use berth_wire::message::Message;
 
 use super::Actions;
 use crate::host::volumes::{DataSource, Reach};
@@ -113,7 +115,8 @@ impl Actions {
                 continue;
             };
 
-            let evidence = if is_checked && written.contains(source) {
+            let has_all_checks = is_checked && written.contains(source);
+            let evidence = if has_all_checks {
                 Evidence {
                     standing,
                     has_vanished: self.misses_bind(container, &source.name),
@@ -122,11 +125,15 @@ impl Actions {
             } else {
                 Evidence::default()
             };
-            let Some(cause) = volumes.check_use(source, evidence) else {
+            let message = match volumes.check_use(source, evidence) {
+                Some(cause) => Some(cause.explain(&source.name)),
+                None if has_all_checks => self.check_enclosing_binds(id, &source.name),
+                None => None,
+            };
+            let Some(message) = message else {
                 continue;
             };
 
-            let message = cause.explain(&source.name);
             if container.run.error != message.text() {
                 tracing::warn!(container = container.name, "{}", message.text());
             }
@@ -136,6 +143,24 @@ impl Actions {
             });
         }
         Ok(())
+    }
+
+    /// Why the container `id` must wait, if `source` is a part of a saved bind that was reverted or replaced. The
+    /// message names that bind, since only it can be restored or abandoned.
+    fn check_enclosing_binds(&self, id: &str, source: &str) -> Option<Message> {
+        let gate = self.shared.gate.as_ref().filter(|_| is_bind(source))?;
+        let mut enclosing = Path::new(source).ancestors().skip(1).filter_map(Path::to_str);
+
+        enclosing.find_map(|outer| {
+            let recorded = gate.evidence(id, outer, "")?;
+            let of_copy = Evidence {
+                successor: recorded.successor,
+                noted_saves: recorded.noted_saves,
+                recorded_saves: recorded.recorded_saves,
+                ..Evidence::default()
+            };
+            Some(of_copy.check()?.explain(outer))
+        })
     }
 
     /// Whether a bind with the container's data was deleted. Outside a project, a new container has had no data yet.
