@@ -10,7 +10,7 @@ use berth_wire::maps::CollectMap as _;
 use crate::causes::{Cause, ContainerCause, Requirement};
 use crate::containers::group::{ColocationGroup, colocation_groups};
 use crate::containers::host_selection::{HostCheck, PlacementQuery};
-use crate::placement::{ResourceLedger, reserved_resources};
+use crate::placement::{HostUsage, ResourceLedger, reserved_resources};
 use crate::schema::State;
 
 /// Proposes moving container groups to less loaded hosts. Only groups eligible for failover move, and only if
@@ -26,7 +26,7 @@ pub fn propose_rebalance(state: &State) -> Vec<MoveRow> {
     let mut load_by_host: BTreeMap<&HostId, usize> = ledger
         .accounts
         .iter()
-        .map(|account| (account.id, account.count))
+        .map(|account| (account.id, lasting_load(state, account)))
         .collect_map();
     let mut movable = movable_groups(state);
 
@@ -73,6 +73,27 @@ pub fn propose_rebalance(state: &State) -> Vec<MoveRow> {
         });
     }
     moves
+}
+
+/// The number of containers that load a host, without those that the cluster is about to stop there.
+fn lasting_load(state: &State, usage: &HostUsage<'_>) -> usize {
+    let placed = usage.containers.iter();
+    let moving_away =
+        placed.filter(|(_, container)| container.host() != Some(usage.id) && reserved_resources(container).is_some());
+
+    let listed = state.containers_listed_on(usage.id);
+    let ending_tasks = listed.filter(|row| row.state == "running" && is_ending_task(state, &row.id));
+
+    usage.count.saturating_sub(moving_away.count() + ending_tasks.count())
+}
+
+/// Whether a container is a task that is retired, or whose service is removed, stopped or scaled to 0.
+fn is_ending_task(state: &State, id: &str) -> bool {
+    let Some(task) = state.services.tasks.get(id) else {
+        return false;
+    };
+    let service = state.services.all.get(&task.service);
+    task.is_retired() || service.is_none_or(|service| service.is_leaving())
 }
 
 /// The groups that a rebalance may move, by host, oldest first.

@@ -1,8 +1,12 @@
 //! Replicas move to emptier hosts on request.
 
+use berth_wire::docker::ContainerSummary;
+
 use super::*;
 use crate::services::rebalance::{order_move, propose_moves};
-use crate::tests::{host_id, service_id};
+use crate::tests::cluster::request_preferring_host;
+use crate::tests::{container_id, host_id, service_id};
+use crate::{propose_rebalance, submit_move_order};
 
 /// Three replicas on `a`, beside two empty hosts.
 fn crowded(change: impl FnOnce(&mut ParsedSpec)) -> Web {
@@ -82,4 +86,38 @@ fn no_replica_makes_way_for_tasks_that_are_ending() {
         web.settle();
         assert!(propose_moves(&web.cluster.state).is_empty());
     }
+}
+
+#[test]
+fn no_container_makes_way_for_tasks_that_are_ending() {
+    let on_a = parse_constraint("node.hostname==a").unwrap();
+    let mut web = Web::create(|spec| spec.settings.constraints = vec![on_a]);
+    assert_eq!(web.cluster.run_container(&request_preferring_host("plain", "a")), "a");
+
+    let rows = Vec::from_iter(web.cluster.state.services.tasks.keys().map(|id| ContainerSummary {
+        id: id.to_string(),
+        state: "running".to_owned(),
+        ..ContainerSummary::default()
+    }));
+    web.cluster.publish_status("a", |status| status.containers = rows);
+    assert_eq!(propose_rebalance(&web.cluster.state).len(), 1);
+
+    let removal = remove_service(&web.cluster.state, &service_id("web"), 0).unwrap();
+    assert!(web.cluster.write(&removal));
+    assert!(propose_rebalance(&web.cluster.state).is_empty());
+}
+
+#[test]
+fn no_container_makes_way_for_one_that_is_moving_away() {
+    let mut cluster = Cluster::with_hosts(&HOSTS);
+    for name in ["1", "2"] {
+        assert_eq!(cluster.run_container(&request_preferring_host(name, "a")), "a");
+    }
+
+    cluster.stalled.insert("a");
+    let order = submit_move_order(&container_id("2"), &cluster.state.containers["2"], &host_id("b"));
+    assert!(cluster.write(&order));
+    cluster.wait(0);
+    assert!(cluster.state.containers["2"].is_handing_over());
+    assert!(propose_rebalance(&cluster.state).is_empty());
 }
