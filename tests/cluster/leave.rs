@@ -254,6 +254,20 @@ fn join_and_leave_fail_without_changes_on_a_full_disk() {
 }
 
 #[test]
+fn gateway_with_a_full_disk_stays_until_it_has_space() {
+    berth_harness::need_root();
+    let hosts = Hosts::start_with_disks(&crate::berth(), 4);
+    hosts.join_all();
+
+    hosts.set_free_space(3, 0);
+    hosts.run_berth(3, &["leave"]).assert_fails("nothing was changed");
+    assert_eq!(host_list(&hosts, 0).len(), 4);
+
+    hosts.set_free_space(3, 4_096);
+    hosts.run_berth(3, &["leave"]).ok();
+}
+
+#[test]
 fn voter_with_a_full_disk_transfers_its_vote_on_forced_leave() {
     berth_harness::need_root();
     let hosts = Hosts::start_with_disks(&crate::berth(), 2);

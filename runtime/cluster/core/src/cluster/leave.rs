@@ -349,14 +349,15 @@ impl Cluster {
         let abandoned_volumes = [];
         check_removal(&state, &own.id, force, &abandoned_volumes).map_err(|error| ClusterError::conflict(&error))?;
 
+        // Once it has left, any host must still record what is protected here. A forced leave proceeds despite errors,
+        // so failing here would make the host leave without first removing its Raft member.
+        if !force {
+            self.dir.check_space()?;
+        }
+
         let is_alone = |state: &QuorumView| state.hosts.keys().all(|id| *id == own.id);
         if own.is_member && !is_alone(&state) {
             check_remaining_members(&state, &own.id)?;
-            // Skip the disk space check for a forced leave. It proceeds despite errors, so failing here would
-            // make the host leave without first removing its Raft member.
-            if !force {
-                self.dir.check_space()?;
-            }
             match self.remove_member(joined, &own.name).await {
                 Ok(()) => self.demote_to_proxy(joined).await?,
                 // The last member cannot be removed, so go on if all other hosts have left meanwhile.
