@@ -54,6 +54,8 @@ pub(crate) struct FileMount {
     pub(crate) uid: u64,
     pub(crate) gid: u64,
     pub(crate) mode: u32,
+    /// Why a plain container cannot have it.
+    pub(crate) plain_error: Option<ComposeError>,
 }
 
 /// A service's mounts as its definition has them, whatever form a plain container needs.
@@ -62,9 +64,15 @@ pub(crate) struct DeclaredMounts {
     /// The entries of `volumes`, each with its SELinux option.
     pub(crate) volumes: Vec<(Mount, Option<String>)>,
     pub(crate) files: Vec<FileMount>,
-    /// Why a plain container cannot have these mounts.
-    pub(crate) plain_error: Option<ComposeError>,
     pub(crate) decided: DecidedBinds,
+}
+
+impl DeclaredMounts {
+    /// Checks that a plain container can have these mounts.
+    pub(crate) fn check_plain(&self) -> Result<()> {
+        let error = self.files.iter().find_map(|file| file.plain_error.clone());
+        error.map_or(Ok(()), Err)
+    }
 }
 
 /// What the decision on a service's binds adds to its definition.
@@ -360,18 +368,19 @@ impl Mounts {
             let gid = fields.take_number("gid")?;
             let mode = fields.take_file_mode("mode")?;
 
-            let mount = FileMount {
+            let mut mount = FileMount {
                 definition: definition.clone(),
                 target: target.clone(),
                 uid: uid.unwrap_or_default(),
                 gid: gid.unwrap_or_default(),
                 mode: mode.unwrap_or(0o444),
+                plain_error: None,
             };
 
             match &definition.source {
                 ConfigOrSecretSource::External => {
                     let error = location.error(format!("{path}.{source}: {EXTERNAL_NEEDS_STACK}"));
-                    self.declared.plain_error.get_or_insert(error);
+                    mount.plain_error = Some(error);
                 }
                 ConfigOrSecretSource::Missing(why) => return Err(location.error(format!("{path}.{source}: {why}"))),
                 ConfigOrSecretSource::File(file) => {

@@ -40,8 +40,8 @@ impl Service {
             if let (ConfigOrSecretSource::File(source), Some(binds)) = (source, &mut self.host.binds) {
                 binds.retain(|bind| *bind != format!("{source}:{path}:ro"));
             }
+            mount.plain_error = None;
         }
-        self.mounts.plain_error = None;
     }
 }
 

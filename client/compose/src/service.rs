@@ -224,7 +224,7 @@ impl Service {
             )));
         }
         self.check_uploads()?;
-        self.mounts.plain_error.clone().map_or(Ok(()), Err)
+        self.mounts.check_plain()
     }
 
     /// A plain container's inline secrets and configs are copied into its root file system, where a tmpfs hides them.

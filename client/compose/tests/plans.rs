@@ -6,8 +6,8 @@ use std::io;
 use std::path::Path;
 
 use berth_compose::{
-    ContainerAction, DownOptions, EngineCall, ExistingResources, LoadEnvironment, LoadOptions, Plan, Project,
-    RecreatePolicy, UpOptions, replica_number, service_name_of,
+    ContainerAction, DownOptions, EngineCall, ExistingResources, LoadEnvironment, LoadOptions, OneOffOptions, Plan,
+    Project, RecreatePolicy, UpOptions, replica_number, service_name_of,
 };
 use berth_wire::docker::{ContainerSummary, EndpointSettings, MountPoint, NetworkResource, VolumeResource};
 use berth_wire::hooks::post_start_count;
@@ -772,6 +772,26 @@ fn read_only_container_never_starts_with_a_hidden_file() {
         let plan = load_project(text.leak()).plan_up(&ExistingResources::default(), &UpOptions::default());
         assert_eq!(plan.is_ok(), is_planned, "{keys}");
     }
+}
+
+#[test]
+fn volume_of_a_one_off_replaces_an_external_secret() {
+    let text = "{services: {app: {image: app, secrets: [one, two]}}, \
+                secrets: {one: {external: true}, two: {external: true}}}";
+    let mut project = load_project(text);
+    let mut replace = |name: &str| {
+        let app = project.services.get_mut("app").unwrap();
+        app.give_way_to(&[format!("/key:/run/secrets/{name}")]);
+        let options = OneOffOptions {
+            service: "app".to_owned(),
+            ..OneOffOptions::default()
+        };
+        project.build_one_off_request(&ExistingResources::default(), options)
+    };
+
+    let error = replace("one").unwrap_err().to_string();
+    assert!(error.contains("two: it is external"), "{error}");
+    replace("two").unwrap();
 }
 
 #[test]

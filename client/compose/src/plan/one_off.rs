@@ -224,9 +224,7 @@ impl Project {
         let Some(service) = self.services.get(&options.service) else {
             return Err(ComposeError::usage(format!("no such service: {}", options.service)));
         };
-        if let Some(error) = &service.mounts.plain_error {
-            return Err(error.clone());
-        }
+        service.mounts.check_plain()?;
 
         let image = state.images.get(&service.image).map(String::as_str);
         let replica_number = 1;
