@@ -2,6 +2,7 @@
 //!
 //! A stored request names versions of the cluster's secrets, or holds data that is encrypted like theirs.
 
+use std::path::Path;
 use std::time::Duration;
 
 use base64::Engine as _;
@@ -48,10 +49,17 @@ pub(crate) async fn resolve(agent: &AgentState, request: &mut Request) -> Result
     let requested: Vec<RequestedFiles> = serde_json::from_value(field)
         .map_err(|_| ClusterError::bad_request(format!("{FIELD}: expected a list of secrets and configs")))?;
     let view = agent.store.services_view().await?;
+    let body = CreateBody::parse(&request.create)?;
 
     let mut files = Vec::new();
     for entry in &requested {
-        files.extend(resolve_entry(agent, &view, entry).await?);
+        let mut resolved = resolve_entry(agent, &view, entry).await?;
+        // A client asks for all files of a service at once, so it cannot leave out one that `run --volume` replaces.
+        if matches!(entry, RequestedFiles::Service { .. }) {
+            resolved.retain(|file| !has_mount_at(&body, &file.mount.path));
+        }
+
+        files.extend(resolved);
         if files.len() > MAX_FILES {
             return Err(ClusterError::bad_request(format!(
                 "a container may have at most {MAX_FILES} secrets and configs"
@@ -62,6 +70,21 @@ pub(crate) async fn resolve(agent: &AgentState, request: &mut Request) -> Result
         request.create[ROUTER_FIELD][STORED_FIELD] = json!(files);
     }
     Ok(())
+}
+
+/// Whether a create request mounts something at this path of the container.
+fn has_mount_at(body: &CreateBody, path: &str) -> bool {
+    let Some(host_config) = body.host_config.get() else {
+        return false;
+    };
+
+    let binds = host_config.binds.get().into_iter().flatten();
+    let bind_targets = binds.map(|bind| bind.split(':').nth(1).unwrap_or(bind));
+    let mounts = host_config.mounts.get().into_iter().flatten();
+    let mount_targets = mounts.filter_map(|mount| mount.target.get()).map(String::as_str);
+
+    let mut targets = bind_targets.chain(mount_targets);
+    targets.any(|target| Path::new(target) == Path::new(path))
 }
 
 async fn resolve_entry(
@@ -217,6 +240,22 @@ pub(super) async fn restore(agent: &AgentState) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_a_mount_at_its_path_replaces_a_file() {
+        for (host_config, is_replaced) in [
+            (json!(null), false),
+            (json!({ "Binds": ["/key:/run/secrets/key:ro"] }), true),
+            (
+                json!({ "Binds": ["/run/secrets/key:/key", "data:/run/secrets"] }),
+                false,
+            ),
+            (json!({ "Mounts": [{ "Target": "/run/secrets/key/" }] }), true),
+        ] {
+            let body = CreateBody::parse(&json!({ "HostConfig": host_config })).unwrap();
+            assert_eq!(has_mount_at(&body, "/run/secrets/key"), is_replaced, "{host_config}");
+        }
+    }
 
     #[test]
     fn the_owner_of_a_file_is_a_number() {
