@@ -139,7 +139,7 @@ fn file_deletion_is_asynchronous_and_resumes_after_restart() {
 }
 
 /// A bridge created by the test and deleted on drop.
-struct Bridge(String);
+pub(crate) struct Bridge(pub(crate) String);
 
 impl Drop for Bridge {
     fn drop(&mut self) {

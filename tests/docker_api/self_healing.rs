@@ -7,7 +7,9 @@ use std::time::Duration;
 
 use berth_harness::{enter_new_netns, free_port, run, until};
 
+use crate::networks::{create_network, subnet_address};
 use crate::ports::{HTTP_SERVER_ARGS, TIMEOUT, wait_for_http};
+use crate::removals::Bridge;
 use crate::{TestBench, skip_on_reference};
 
 const SKIP_REASON: &str = "Berth's own interfaces and files";
@@ -93,6 +95,33 @@ fn deleted_bridges_and_rules_are_restored_for_running_containers() {
     assert!(docker.ok(&wget).contains("hello"), "names are resolved");
     assert_eq!(container_pid(&bench, "web"), before);
     docker.ok(&["rm", "-f", "web", "shop"]);
+    docker.ok(&["network", "rm", "lan"]);
+    bench.finish();
+}
+
+#[test]
+fn a_network_whose_subnet_was_taken_names_the_cause_and_returns_without_a_restart() {
+    if skip_on_reference(SKIP_REASON) {
+        return;
+    }
+    let mut bench = TestBench::new();
+    let docker = bench.docker.clone();
+    let subnet = create_network(&bench, "lan", 1, &[]);
+    bench.engine.kill();
+    delete_bridges(&bench);
+
+    let rival = Bridge(format!("op{}", bench.scratch.name().trim_start_matches('b')));
+    let address = format!("{}/24", subnet_address(&subnet, 9));
+    run_ok("ip", &["link", "add", &rival.0, "type", "bridge"]);
+    run_ok("ip", &["address", "add", &address, "dev", &rival.0]);
+    bench.engine.restart();
+
+    let run_in_lan = ["run", "--rm", "--network", "lan", "app", "true"];
+    let cause = format!("overlaps with {address}");
+    docker.run(&run_in_lan).assert_fails(&cause);
+
+    drop(rival);
+    docker.ok(&run_in_lan);
     docker.ok(&["network", "rm", "lan"]);
     bench.finish();
 }

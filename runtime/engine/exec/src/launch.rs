@@ -227,7 +227,10 @@ impl Launcher {
         for network in std::mem::take(&mut config.networks) {
             match bridges.ensure(&network) {
                 Ok(_) => networks.push(network),
-                Err(error) => tracing::error!(bridge = network.bridge.name, %error, "cannot restore network"),
+                Err(error) => {
+                    tracing::error!(bridge = network.bridge.name, %error, "cannot restore network");
+                    lock(&bridges.unrestored).insert(network.bridge.name.clone(), network);
+                }
             }
         }
 
@@ -397,6 +400,13 @@ impl Launcher {
     /// Runs the launch plan's host-side setup steps. If a shared bridge or nftables table was deleted,
     /// recreates it and retries.
     fn prepare_host(&self, plan: &Plan, network: Option<PendingNetwork>) -> Result<HostResources, LaunchError> {
+        for endpoint in rollback::container_endpoints(&plan.host) {
+            self.ensure_restored(endpoint).map_err(|source| LaunchError::Host {
+                step: format!("restoring the bridge {:?}", endpoint.bridge),
+                source,
+            })?;
+        }
+
         let run_steps = |network| {
             let result = host::run_setup_steps(&plan.host, &self.published, network);
             result.inspect_err(|failed| self.roll_back_host_steps(plan, failed.started))

@@ -1,7 +1,7 @@
 //! Repairs the host networking that containers share (bridges and their ports, the nftables table, host
 //! firewall rules) after external changes.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::os::fd::AsFd;
 use std::sync::Mutex;
 
@@ -53,6 +53,8 @@ pub(super) struct Bridges {
     new: Mutex<BTreeSet<String>>,
     /// Externally managed bridges, which are not recreated when deleted.
     external: Mutex<BTreeSet<String>>,
+    /// The networks that could not be set up at the engine's start, by bridge name. They have no rules yet.
+    pub(super) unrestored: Mutex<BTreeMap<String, NetworkConfig>>,
     /// Host subnets that a new bridge must not overlap.
     pub(super) subnets: Mutex<HostSubnets>,
 }

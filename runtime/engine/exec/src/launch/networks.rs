@@ -56,7 +56,18 @@ impl Launcher {
         if let Err(error) = firewall::allow_networks(table, &networks, cluster.rules.device()) {
             tracing::warn!(%error, network = name, "the host's firewall may drop packets of the network");
         }
+        lock(&self.bridges.unrestored).remove(name);
         Ok(())
+    }
+
+    /// Sets up the endpoint's network if that failed at the engine's start, as when another interface had its subnet.
+    /// The error is the cause, if that remains.
+    pub(super) fn ensure_restored(&self, endpoint: &Endpoint) -> Result<(), ExecError> {
+        let unrestored = lock(&self.bridges.unrestored).get(&endpoint.bridge).cloned();
+        match unrestored {
+            Some(network) => self.add_network(&network),
+            None => Ok(()),
+        }
     }
 
     /// A cached version of [`netlink::taken_subnets`].
@@ -89,6 +100,13 @@ impl Launcher {
             netlink::remove_bridge(&network.bridge, network.ipv6)?;
         }
         *networks = rest;
+
+        // Its bridge may be left from before the engine's start. What kept it from being restored must not keep the
+        // network from being removed.
+        let unrestored = lock(&self.bridges.unrestored).remove(bridge);
+        if let Some(network) = unrestored {
+            drop(netlink::remove_bridge(&network.bridge, network.ipv6));
+        }
         Ok(())
     }
 
@@ -105,6 +123,7 @@ impl Launcher {
     /// When the container has exited or a system call fails.
     pub fn connect_endpoint(&self, id: &str, pid: u32, endpoint: &Endpoint) -> Result<(), ExecError> {
         let namespace = netlink::open_process_netns(pid)?;
+        self.ensure_restored(endpoint)?;
         self.flush_stale_flows(endpoint.addresses());
         netlink::add_veth_to_namespace(namespace.as_fd(), endpoint)?;
         self.endpoints.add(id, pid, endpoint.clone());
