@@ -2,6 +2,7 @@
 
 use std::cmp::Reverse;
 use std::io;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -17,7 +18,7 @@ use crate::record::{LossCause, Page, Query, Record, Span};
 const WRITE_INTERVAL: Duration = Duration::from_secs(2);
 /// The pause after a write that has failed, or found the disk nearly full.
 const RETRY_INTERVAL: Duration = Duration::from_secs(10);
-/// Covers the pause after the last write. A shutdown waits no longer.
+/// A shutdown waits no longer for a slow disk, and loses what is still queued.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(3);
 const FLUSH_POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// So many records are written without their delay, which leaves the rest of the queue to a burst.
@@ -31,6 +32,10 @@ pub struct History {
     has_queued: Notify,
     /// When the queue must be written. `None` if it has been since the last record.
     due: Mutex<Option<Instant>>,
+    /// Ends the pause after a write.
+    flush_requested: Notify,
+    /// Whether the last write has failed.
+    is_failing: AtomicBool,
 }
 
 impl History {
@@ -42,6 +47,8 @@ impl History {
             queue: Mutex::default(),
             has_queued: Notify::new(),
             due: Mutex::default(),
+            flush_requested: Notify::new(),
+            is_failing: AtomicBool::new(false),
         }
     }
 
@@ -63,15 +70,14 @@ impl History {
         self.has_queued.notify_one();
     }
 
-    /// Writes the records that [`Self::record_within`] has delayed, and waits for that a few seconds at most.
-    pub async fn flush_delayed(&self) {
-        let now = Instant::now();
-        if self.due().take_if(|due| now < *due).is_none() {
-            return;
-        }
-
-        self.has_queued.notify_one();
-        while !self.queue().is_empty() && now.elapsed() < FLUSH_TIMEOUT {
+    /// Writes the queue at once, and waits for that a few seconds at most. It does not wait while writes fail.
+    pub async fn flush(&self) {
+        let started = Instant::now();
+        while !self.queue().is_empty() && !self.is_failing.load(Ordering::Relaxed) && started.elapsed() < FLUSH_TIMEOUT
+        {
+            *self.due() = None;
+            self.has_queued.notify_one();
+            self.flush_requested.notify_one();
             sleep(FLUSH_POLL_INTERVAL).await;
         }
     }
@@ -100,7 +106,6 @@ impl History {
 
     /// Writes the queue whenever it has something. It never returns, and must run only once at a time.
     pub async fn run(&self) {
-        let mut is_failing = false;
         loop {
             if self.queue().is_empty() {
                 self.has_queued.notified().await;
@@ -114,11 +119,17 @@ impl History {
 
             *self.due() = None;
             let outcome = self.write_queue().await;
-            if !is_failing && let Err(error) = &outcome {
+            let was_failing = self.is_failing.swap(outcome.is_err(), Ordering::Relaxed);
+            if !was_failing && let Err(error) = &outcome {
                 tracing::warn!(reason = %error, "cannot write the history; its entries wait in memory");
             }
-            is_failing = outcome.is_err();
-            sleep(if is_failing { RETRY_INTERVAL } else { WRITE_INTERVAL }).await;
+
+            let pause = if outcome.is_err() {
+                RETRY_INTERVAL
+            } else {
+                WRITE_INTERVAL
+            };
+            drop(timeout(pause, self.flush_requested.notified()).await);
         }
     }
 

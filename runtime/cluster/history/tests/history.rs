@@ -50,6 +50,7 @@ fn main() {
         blocks_reserved_behind_a_file_cost_no_entry,
         a_clock_that_jumps_costs_one_day,
         a_full_queue_is_read_and_leaves_a_gap,
+        a_flush_writes_all_that_waits,
     ];
     libtest_mimic::run(&Arguments::from_args(), trials).exit();
 }
@@ -432,4 +433,31 @@ fn a_full_queue_is_read_and_leaves_a_gap() {
     });
     drop(runtime);
     assert!(fixture.days().read(&everything(), now) == expected);
+}
+
+fn a_flush_writes_all_that_waits() {
+    let now = i64::try_from(SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_secs()).unwrap();
+    let records = deploys(now - 3..now);
+    let fixture = Fixture::new();
+    let history = History::new(fixture.days());
+
+    // The first record finds the writer idle, and the others find it in the pause after a write.
+    let record_and_flush = async {
+        for (record, delay) in records.iter().zip([Duration::ZERO, TIMEOUT, Duration::ZERO]) {
+            history.record_within(record.clone(), delay);
+            history.flush().await;
+        }
+    };
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_time()
+        .build()
+        .unwrap();
+    runtime.block_on(async {
+        tokio::select! {
+            () = history.run() => unreachable!(),
+            () = record_and_flush => {}
+        }
+    });
+    drop(runtime);
+    assert_eq!(fixture.days().read(&everything(), now), complete(records));
 }

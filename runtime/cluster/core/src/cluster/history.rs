@@ -76,7 +76,7 @@ impl History {
 
 impl Cluster {
     pub(super) async fn save_history(&self) {
-        self.history.stored.flush_delayed().await;
+        self.history.stored.flush().await;
     }
 
     fn record_history(&self, entry: Entry) {
