@@ -333,8 +333,17 @@ impl<'a> SlotView<'a> {
             kind,
             task: last.task.id.clone(),
             failures,
-            since: seconds(first_crash(self.tasks).unwrap_or(last).report?.time),
+            since: seconds(first_crash(self.tasks_since_recovery()).unwrap_or(last).report?.time),
         })
+    }
+
+    /// The tasks from the last ended one whose run was long enough to end an earlier outage.
+    fn tasks_since_recovery(&self) -> &'a [TaskRef<'a>] {
+        let had_recovered = |stored: &TaskRef<'_>| {
+            stored.has_ended() && run_time_ms(*stored).is_some_and(|run_ms| run_ms >= MIN_RUN_SECS * 1_000)
+        };
+        let first = self.tasks.iter().rposition(had_recovered).unwrap_or(0);
+        &self.tasks[first..]
     }
 
     /// The task before `newest`.

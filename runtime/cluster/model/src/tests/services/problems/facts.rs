@@ -38,6 +38,29 @@ fn crashing_is_two_failures_within_a_quarter_of_an_hour_and_half_a_minute_apart(
 }
 
 #[test]
+fn outage_begins_where_the_last_run_that_counts_has_ended() {
+    // Each start comes 5 s after a crash.
+    for (earlier_runs, last_run, is_new_outage) in [(&[20, 20], 20, true), (&[20, 2], 20, true), (&[20, 20], 2, false)]
+    {
+        let mut web = Web::create(single);
+        web.crash(1, earlier_runs);
+        let started = web.wall_clock() / 1_000_000_000;
+        web.wait(last_run * 1_000);
+        web.exit(1, "v1", 1);
+
+        let outage = web.list().problems.remove(0);
+        let now = web.wall_clock() / 1_000_000_000;
+        let expected = if is_new_outage {
+            now..=now
+        } else {
+            started - 6..=started - 5
+        };
+        assert_eq!(outage.kind, ServiceDown);
+        assert!(expected.contains(&outage.since.unwrap()), "{earlier_runs:?} {last_run}");
+    }
+}
+
+#[test]
 fn worker_that_ends_on_purpose_is_not_crashing() {
     let mut web = Web::create(undelayed);
     for _ in 0..5 {
