@@ -116,7 +116,11 @@ async fn find_standing(joined: &JoinedHost, probes: Probes) -> (Standing, Arc<Vi
         _ if joined.is_state_current() => None,
         Probes::Sent => Some(joined.probed_hosts().await),
         Probes::InBackground => joined.probed_hosts_in_background().await,
-        Probes::Skipped => None,
+        Probes::Skipped => {
+            // It says which of this host's tasks should run.
+            last_known = joined.store.snapshot();
+            None
+        }
     };
     if let Some((rows, view)) = probed {
         let responding = rows.iter().filter(|row| !row.is_own && row.silent.is_none());
