@@ -133,10 +133,12 @@ fn watch_reprints_the_list_on_each_change() {
     assert_eq!(watch.wait(TIMEOUT).code(), Some(0));
 }
 
-/// What bash offers after `berth COMMAND TYPED` and Tab.
+/// What bash offers after `berth COMMAND TYPED` and Tab. Spaces in `typed` mark where bash splits that one argument.
 fn complete(store: &Store, command: &str, typed: &str) -> String {
-    let script = "source <(berth completion bash); COMP_WORDS=(berth $0 $1); COMP_CWORD=2; COMP_TYPE=9; \
-                  _clap_complete_berth berth $1; printf '%s\\n' \"${COMPREPLY[@]}\"";
+    let script = r#"source <(berth completion bash); registration=($(complete -p berth))
+        COMP_LINE="berth $0 ${1// /}"; COMP_POINT=${#COMP_LINE}; COMP_TYPE=9
+        COMP_WORDS=(berth $0 $1); COMP_CWORD=$((${#COMP_WORDS[@]} - 1))
+        ${registration[-2]} berth "${COMP_WORDS[-1]#[:=]}"; printf '%s\n' "${COMPREPLY[@]}""#;
     let programs = berth().program().parent().unwrap().display().to_string();
     // Completion returns nothing if the store responds slowly.
     until("a candidate", TIMEOUT, || {
@@ -159,4 +161,18 @@ fn shell_completes_only_names_that_stay_text() {
     assert_eq!(complete(&store, "lookup", "we"), "web");
     assert_eq!(complete(&store, "get", "/services/we"), "/services/web/");
     assert_eq!(complete(&store, "get", "/g"), "/größe");
+}
+
+#[test]
+fn shell_completes_an_argument_that_bash_has_split() {
+    let scratch = Scratch::new();
+    let store = start_store_with_services(&scratch);
+    run_berth(&store, &["set", "/app:v1=stable", "1"]).ok();
+    for (typed, expected) in [
+        ("/app :", "v1=stable"),
+        ("/app : v", "v1=stable"),
+        ("/app : v1 = s", "stable"),
+    ] {
+        assert_eq!(complete(&store, "get", typed), expected, "{typed}");
+    }
 }

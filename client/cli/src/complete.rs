@@ -21,6 +21,9 @@ const COMPLETE_ENV_VAR: &str = "COMPLETE";
 /// Timeout for fetching candidates; short because the user is waiting at the prompt.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// Defines `_berth_complete`, which Bash calls in place of clap's function.
+const BASH_WRAPPER: &str = include_str!("complete.bash");
+
 /// If the shell requested completions, prints them and exits.
 pub fn handle_request() {
     // A script may use so common a name for something else. A shell sets it to its name or path.
@@ -40,7 +43,12 @@ pub(crate) fn completion_script(shell: clap_complete::Shell) -> Vec<u8> {
         // Writing to a `Vec` cannot fail.
         drop(completer.write_registration(COMPLETE_ENV_VAR, "berth", "berth", "berth", &mut script));
     }
-    script
+    if shell != clap_complete::Shell::Bash {
+        return script;
+    }
+
+    let registration = String::from_utf8_lossy(&script).replace("-F _clap_complete_berth ", "-F _berth_complete ");
+    format!("{BASH_WRAPPER}{registration}").into_bytes()
 }
 
 fn command_with_completers() -> Command {
