@@ -1813,7 +1813,7 @@ paths:
                         name: {type: string}
                         containers: {type: array, items: {type: string}}
                         volumes: {type: array, items: {type: string}}
-                        can_follow: {type: boolean, description: False if it must be upgraded before it returns.}
+                        can_follow: {type: boolean, description: False if its Berth cannot join the restored cluster.}
         default: {$ref: '#/components/responses/EngineError'}
     post:
       operationId: restoreQuorum
@@ -2540,7 +2540,7 @@ components:
         missing_hosts:
           type: array
           items: {type: string}
-          description: The names of those that did not respond, or whose version has no history.
+          description: The names of the hosts whose history is missing, as when they do not respond.
     Gaps:
       type: array
       description: What the responding hosts have lost. Times are Unix seconds, and hosts are given by name.
@@ -2584,7 +2584,7 @@ components:
         missing_hosts:
           type: array
           items: {type: string}
-          description: The names of those that did not respond, or whose version records no usage.
+          description: The names of the hosts whose usage is missing, as when they do not respond.
     UsageRow:
       type: object
       required: [time, cpu_percent, throttled_percent, memory, peak, restarts, memory_kills, requests,
