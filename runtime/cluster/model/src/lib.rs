@@ -37,6 +37,9 @@ mod causes;
 mod containers;
 pub mod deployers;
 pub mod grants;
+#[cfg(test)]
+#[path = "../../../../tests/fuzz/mutate.rs"]
+mod mutate;
 pub mod network;
 mod placement;
 pub mod problems;
@@ -79,3 +82,5 @@ pub use schema::{
 };
 pub use schema::{Changes, Departure, FORMER_IDS_ATTRIBUTE, KEPT_LABELS, budget, former_ids, version};
 pub use schema::{DocumentError, Scope, UnreadableDocument};
+#[cfg(any(test, fuzzing))]
+pub use submit::fuzz::check as fuzz_deploy;

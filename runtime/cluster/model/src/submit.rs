@@ -9,6 +9,8 @@
 //! A [`Draft`] refers to the services as they are, so the caller makes another for each attempt to write.
 
 mod draft;
+#[cfg(any(test, fuzzing))]
+pub(crate) mod fuzz;
 mod goals;
 mod resources;
 mod staging;
