@@ -1,16 +1,14 @@
-//! Tests `berth serve` with its defaults: the README's first example, a stop, and a restart on the same data.
+//! Tests `berth serve` with its defaults: a stop, and a restart on the same data.
 //!
 //! The default port, socket and directory are host-wide, so the test isolates `dev` in its own network
 //! namespace, mount namespace and cgroup.
 
-use std::net::SocketAddr;
 use std::process::Command;
 use std::time::Duration;
 
 use berth_harness::{Process, Scratch, need_root, run, until, write_busybox_rootfs};
 
 use crate::berth;
-use crate::start::matches;
 
 /// Timeout for expected events on a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -158,98 +156,6 @@ fn keys_and_registrations_with_default_settings() {
         let parent = hierarchy.unwrap().path().join(scratch.name());
         assert!(!parent.exists(), "{} is left", parent.display());
     }
-}
-
-const README: &str = include_str!("../../README.md");
-
-/// The lines of the README's first block that starts with `opening`.
-fn readme_block(opening: &str) -> Vec<&'static str> {
-    let mut blocks = README.split("```").skip(1).step_by(2);
-    let block = blocks.find(|block| block.starts_with(opening)).unwrap();
-    block.lines().skip(1).collect()
-}
-
-/// Whether a line of output is one that the README shows, with any addresses.
-fn is_shown_as(shown: &str, line: &str) -> bool {
-    let parts: Vec<&str> = shown
-        .split('"')
-        .map(|part| {
-            if part.parse::<SocketAddr>().is_ok() {
-                "…"
-            } else {
-                part
-            }
-        })
-        .collect();
-    matches(&parts.join("\""), line)
-}
-
-/// Runs the README's lines with `client` in place of `berth`, and between them waits for what a reader would have
-/// given time to happen.
-fn follow_first_example(sandbox: &Sandbox, checkout: &Scratch, client: &str) {
-    const DOCKER_HOST: &str = "DOCKER_HOST=unix:///run/berth/berth.sock";
-    let (example, shown) = (readme_block("sh\nexport PATH="), readme_block("text\n"));
-    let [path, serve, key, register, follow, restart, show, read_key] = example.as_slice() else {
-        panic!("{example:?}")
-    };
-    let [found, removed, added, read] = shown.as_slice() else {
-        panic!("{shown:?}")
-    };
-    assert!(serve.starts_with("berth serve &") && README.contains(DOCKER_HOST));
-    let run_line = |line: &str| {
-        let line = line
-            .strip_prefix("berth ")
-            .map_or_else(|| line.to_owned(), |rest| format!("{client} {rest}"));
-        let script = format!("cd \"$0\"\nexport {DOCKER_HOST}\n{path}\n{key}\n{line}");
-        sandbox.run_ok(&["sh", "-ec", &script, checkout.path().to_str().unwrap()])
-    };
-    let wait_for_address = |line: &str| {
-        let value = sandbox.docker(&["inspect", "-f", r#""{{.NetworkSettings.IPAddress}}:8080""#, "api"]);
-        until(&value, TIMEOUT, || {
-            Some(run_line(line)).filter(|log| log.contains(&value))
-        })
-    };
-    run_line(register);
-    wait_for_address("berth logs api");
-    run_line(follow);
-    wait_for_address(show);
-    run_line(restart);
-    let log = wait_for_address(show);
-    let lines: Vec<&str> = log.lines().collect();
-    // The removal is missing if curl's watch starts only during the restart.
-    let [first, between @ .., last] = lines.as_slice() else {
-        panic!("{log}")
-    };
-    assert!(is_shown_as(found, first) && is_shown_as(added, last), "{log}");
-    for line in between {
-        assert!(is_shown_as(removed, line) || is_shown_as(added, line), "{log}");
-    }
-    let response = wait_for_address(read_key);
-    assert!(is_shown_as(read, &response), "{response}");
-    sandbox.docker(&["rm", "-f", "api", "app"]);
-}
-
-#[test]
-fn first_example_of_the_readme_works() {
-    const IMPORT_CURL: &str = r#"{ echo /usr/bin/curl; ldd /usr/bin/curl | grep -o '/[^ ]*'; } | tar -rhf "$0" -T - &&
-        docker -H unix:///run/berth/berth.sock import "$0" curlimages/curl"#;
-    need_root();
-    let scratch = Scratch::new();
-    let sandbox = Sandbox::new(&scratch);
-    let mut dev = sandbox.start_berth_dev(&scratch, "dev.log", &["--stop-containers"]);
-    sandbox.run_ok(&[
-        "sh",
-        "-c",
-        IMPORT_CURL,
-        write_busybox_rootfs(scratch.path()).to_str().unwrap(),
-    ]);
-
-    std::fs::create_dir_all(scratch.join("target/debug")).unwrap();
-    std::os::unix::fs::symlink(berth().program(), scratch.join("target/debug/berth")).unwrap();
-    for client in ["berth", "docker"] {
-        follow_first_example(&sandbox, &scratch, client);
-    }
-    assert!(dev.stop().success(), "{}", dev.output());
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! Follows the pages of `docs/start` and the introduction of `--help` on real hosts.
+//! Follows the README, the pages of `docs/start` and the introduction of `--help` on real hosts.
 //!
 //! A `text` block shows lines that the last command of the `sh` block before it prints, with `…` for any text.
 
@@ -15,7 +15,8 @@ use machine::Machine;
 const TIMEOUT: Duration = Duration::from_secs(240);
 
 /// The commands that are repeated until they show their result, since a reader is slower than a test.
-const QUERIES: [&str; 7] = [
+const QUERIES: [&str; 8] = [
+    "berth run --rm curlimages/curl curl ",
     "curl ",
     "berth hosts",
     "berth lookup",
@@ -88,6 +89,51 @@ fn shown_results_match_whole_lines() {
     assert!(shows("NAME STATE\na   up  ok\n", "a … ok\nNAME   STATE"));
     for output in ["", "a up not okay", "ba up ok", "a up\nok"] {
         assert!(!shows(output, "a … ok"), "{output}");
+    }
+}
+
+/// The first block builds and tests Berth, as `.ci/run` does.
+#[test]
+fn readme_serves_its_three_users() {
+    need_root();
+    let readme = read("README.md");
+    let (first_screen, _) = readme.split_once("\n## ").unwrap();
+    let steps = steps(first_screen);
+    let [(build, _), (start, _), examples @ ..] = steps.as_slice() else {
+        panic!("{steps:?}")
+    };
+    assert!(build.starts_with("cargo run -- demo ") && examples.len() == 3);
+    let rust = format!("Rust {} or newer", env!("CARGO_PKG_RUST_VERSION"));
+    assert!(first_screen.contains(&rust), "{rust}");
+
+    let scratch = Scratch::new();
+    let lan = Lan::new(&scratch, 1);
+    let mut machine = Machine::boot(&lan, 0);
+    machine.use_built_in_image();
+    let (path, serve) = start.split_once('\n').unwrap();
+    machine
+        .run("mkdir -p target/debug; mv /run/bin/berth target/debug")
+        .ok();
+    machine.run(path).ok();
+    machine.serve(serve.strip_suffix(" & sleep 3").unwrap());
+    machine.import_curl();
+
+    for (script, shown) in examples {
+        follow(&machine, script, shown);
+    }
+}
+
+/// These need several machines and a bucket, so the tests of their guides run them.
+#[test]
+fn readme_names_only_commands_and_flags_that_exist() {
+    let readme = read("README.md");
+    let (_, rest) = readme.split_once("\n## ").unwrap();
+    let commands = Vec::from_iter(rest.lines().filter_map(|line| line.strip_prefix("berth ")));
+    assert!(commands.len() > 5, "{commands:?}");
+
+    for command in commands {
+        let arguments = command.split_whitespace().take_while(|argument| *argument != "#");
+        berth().run(&Vec::from_iter(arguments.chain(["--help"]))).ok();
     }
 }
 

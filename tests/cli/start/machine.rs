@@ -85,6 +85,16 @@ impl Machine {
         });
     }
 
+    /// Provides `curlimages/curl`, made of busybox and this machine's curl.
+    pub(super) fn import_curl(&self) {
+        let archive = write_busybox_rootfs(self.scratch.path());
+        let add_curl = r#"{ echo /usr/bin/curl; ldd /usr/bin/curl | grep -o '/[^ ]*'; } | tar -rhf "$0" -T -"#;
+        run(Command::new("sh").args(["-ec", add_curl]).arg(&archive), TIMEOUT).ok();
+
+        let mut import = self.command("berth import - curlimages/curl");
+        run(import.stdin(File::open(archive).unwrap()), TIMEOUT).ok();
+    }
+
     /// Provides the image that a reader's host would pull.
     pub(super) fn import_busybox(&self) {
         let archive = File::open(write_busybox_rootfs(self.scratch.path())).unwrap();
