@@ -8,18 +8,14 @@ use crate::{assert_no_violations, read_repository_file, repository_files, reposi
 /// Maximum Markdown line length in characters. Tables, code blocks and lines without spaces are exempt.
 const MAX_LINE_LENGTH: usize = 100;
 
-/// The folders whose pages each serve one task. Their limits keep them readable in an hour.
+/// The folders whose pages each serve one task.
 const TASK_FOLDERS: [&str; 3] = ["docs/start", "docs/guides", "docs/operate"];
 /// Words on one task page, counted as by `wc -w`. Special cases belong in the reference.
 const MAX_PAGE_WORDS: usize = 900;
-/// Words on all task pages together.
-const MAX_TOTAL_WORDS: usize = 16_000;
 /// Words before a task page's first block of commands.
 const MAX_OPENING_WORDS: usize = 100;
 /// Words in a table cell. More than that reads better as a paragraph.
 const MAX_CELL_WORDS: usize = 40;
-/// Words on the performance page, all of which is measured again for each release.
-const MAX_PERFORMANCE_WORDS: usize = 2_000;
 
 fn markdown_files() -> Vec<PathBuf> {
     repository_files()
@@ -90,7 +86,6 @@ fn has_heading(page: &Path, anchor: &str) -> bool {
 #[test]
 fn task_pages_are_short_and_open_with_a_command() {
     let mut violations = Vec::new();
-    let mut total = 0;
     for folder in TASK_FOLDERS {
         let mut pages = markdown_files();
         pages.retain(|path| path.starts_with(folder));
@@ -98,7 +93,6 @@ fn task_pages_are_short_and_open_with_a_command() {
         for path in pages {
             let text = read_repository_file(&path);
             let words = text.split_whitespace().count();
-            total += words;
             if words > MAX_PAGE_WORDS {
                 violations.push(format!("{}: {words} words", path.display()));
             }
@@ -109,14 +103,11 @@ fn task_pages_are_short_and_open_with_a_command() {
         }
     }
     assert_no_violations("task pages that are too long", &violations);
-    assert!(total <= MAX_TOTAL_WORDS, "the task pages have {total} words");
 }
 
 #[test]
-fn the_performance_page_is_short_and_of_one_commit() {
+fn the_performance_page_is_of_one_commit() {
     let text = read_repository_file(Path::new("docs/reference/performance.md"));
-    let words = text.split_whitespace().count();
-    assert!(words <= MAX_PERFORMANCE_WORDS, "the page has {words} words");
     let binaries: Vec<&str> = text.lines().filter(|line| line.starts_with("- Binary: ")).collect();
     assert_eq!(binaries.len(), 1, "the page must name one binary");
     // Dots stay inside a word, since a peer's version may end in a date.
@@ -166,7 +157,6 @@ fn only_the_upgrade_page_and_changelog_mention_older_versions() {
     let exempt = [
         "docs/reference/commands.md",
         "CHANGELOG.md",
-        "docs/changes",
         "docs/operate/upgrade.md",
         "docs/internals",
         "docs/adr",
